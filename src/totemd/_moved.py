@@ -1045,6 +1045,9 @@ MOVED_NAMES = {
     "files.mount.files": {"files.mount.snapshots": "HELD_BYTES_MAX"},
     "files.store.requests": {"files.store.token_writes": "NOTE_MAX"},
     "files.store.web_access": {"files.store.admission": "check_token_step"},
+    "ha.core.placing.placement": {
+        "ha.core.placing.eligibility": "DRAINED NOT_EXAMINED NO_RUNNER SHUTTING_DOWN TOO_OLD",
+    },
     "ha.runner.inquiries": {"ha.runner.file_inquiries": "EXPIRY_S"},
     "ha.store.file_guard": {"files.store.admission": "RUNNER_CLIENTS"},
     "files.store.interface": {

@@ -4,7 +4,7 @@ import pytest
 from runners import released_site
 
 from managed import start_all, stop_all
-from totemd.ha.core.placing.placement import TOO_OLD
+from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd_lab.loopback import settled
 from totemd_lab.released import FIFTH_RELEASE, PRESENT, RELEASES
 from totemd_lab.waiting import wait_for

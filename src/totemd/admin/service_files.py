@@ -145,7 +145,7 @@ def _finish(session: Session, plan: FilePlan, change: Change, wait_s: float) -> 
 def _unchanged_failures(view: View, names: Iterable[str]) -> Iterator[str]:
     """Otherwise the repeat of a failed run would look like a cure."""
     for name in sorted(view.snapshot.definitions.keys() & names):
-        if view.placement(name).runs:
+        if view.placement(name).standing.runs:
             continue
         service = view.service(name)
         if service.state in (State.FAILED, State.BLOCKED, State.LOST):

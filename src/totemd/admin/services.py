@@ -140,7 +140,7 @@ def waiting_warnings(view: View, names: Iterable[str]) -> Iterator[str]:
     for name in names:
         found = view.snapshot.definitions.get(name)
         if found and found.started and (cause := order.holdup(view, found)):
-            effect = "could not restart or fail over without" if view.placement(name).runs else "waits for"
+            effect = "could not restart or fail over without" if view.placement(name).standing.runs else "waits for"
             yield f"{name} {effect} {cause}"
 
 

@@ -22,7 +22,8 @@ from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import OUTDATED_DISK, UNFENCED_DISK, UNOBSERVED
-from totemd.ha.core.placing.placement import TOO_OLD, Placement
+from totemd.ha.core.placing.eligibility import TOO_OLD
+from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.placing.plan import Destination, MemoryShortage, destinations, partners_of, plan, shortages
 from totemd.ha.core.placing.reasons import in_retrospect
 from totemd.ha.core.placing.risks import risks_on
@@ -467,17 +468,17 @@ class View:
         return self.obstacle_without(found.owner.nodeid if found else None, able)
 
     def _awaits_only_check(self, name: str, node: NodeFitness) -> bool:
-        return node.check_fails and not self.placement(name).forecast(node.nodeid).obstacle
+        return node.check_fails and not self.placement(name).eligibility.forecast(node.nodeid).obstacle
 
     def why_held_back(self, name: str) -> str:
         """Say which copies, seen or possible, keep every node from taking the service; empty if none do."""
         placement = self.placement(name)
-        nodeids = placement.strays or placement.unobserved
+        nodeids = placement.sightings.strays or placement.sightings.unobserved
         if not nodeids:
             return ""
         where = self.label(*nodeids)
-        evidence = printable(placement.observation(nodeids[0]).evidence)
-        if placement.strays:
+        evidence = printable(placement.eligibility.observation(nodeids[0]).evidence)
+        if placement.sightings.strays:
             return f"some of its units or addresses are still active on {where} ({evidence})"
         ids = " ".join(f"{UNOBSERVED}:{nodeid}" for nodeid in nodeids)
         return (
@@ -487,8 +488,8 @@ class View:
 
     def _observation(self, placement: Placement, nodeid: NodeId) -> Observation:
         """Return a node's observation, which is unknown unless the node could report a change (OWN-34)."""
-        if nodeid in placement.strays:
-            return placement.observation(nodeid)
+        if nodeid in placement.sightings.strays:
+            return placement.eligibility.observation(nodeid)
         if nodeid not in self.members:
             cause = "the node is down or unreachable"
         elif nodeid not in self.present.values():
@@ -496,7 +497,7 @@ class View:
         elif nodeid in self._absent_stores:
             cause = "the node cannot report, because its replica of the shared files is offline"
         else:
-            return placement.observation(nodeid)
+            return placement.eligibility.observation(nodeid)
         return combine(maybe_present(cause), maybe_unable(cause))
 
     def _lost_dependency(self, name: str) -> Obstacle | None:
@@ -525,11 +526,13 @@ class View:
     def awaits_check(self, name: str) -> bool:
         """Return whether the service has no owner only because its followed check passes on no eligible node."""
         placement = self.placement(name)
-        if self.held(name) or placement.candidates or self._read_only or not self.ring.quorate:
+        if self.held(name) or placement.eligibility.candidates or self._read_only or not self.ring.quorate:
             return False
-        reports = placement.fitness
-        is_undecided = any(map(placement.is_undecided, self.members))
-        return not is_undecided and any(one.check_fails and not placement.ban(node) for node, one in reports.items())
+        reports = placement.sightings.fitness
+        is_undecided = any(map(placement.eligibility.is_undecided, self.members))
+        return not is_undecided and any(
+            one.check_fails and not placement.eligibility.ban(node) for node, one in reports.items()
+        )
 
     def _fitness(self, name: str, definition: Definition) -> tuple[NodeFitness, ...]:
         if name not in self._node_rows:
@@ -540,13 +543,15 @@ class View:
         placement = self.placement(name)
         held = self.held(name)
         # The row of such a standby follows from its report alone, and most of them report the same.
-        standbys = self.members.intersection(placement.candidates).difference(self._absent_stores, placement.strays)
+        standbys = self.members.intersection(placement.eligibility.candidates).difference(
+            self._absent_stores, placement.sightings.strays
+        )
         if held is not None:
             standbys.discard(held.owner.nodeid)
         model: NodeFitness | None = None
         model_report: Fitness | None = None
         for nodeid in sorted(self._labels):
-            report = placement.fitness[nodeid] if nodeid in standbys else None
+            report = placement.sightings.fitness[nodeid] if nodeid in standbys else None
             if model is not None and (report is model_report or report == model_report):
                 yield replace(model, nodeid=nodeid, name=self._node_name(nodeid))
                 continue
@@ -560,11 +565,11 @@ class View:
     def _examine_node(self, name: str, definition: Definition, nodeid: NodeId) -> NodeFitness:
         placement = self.placement(name)
         found = self.held(name)
-        problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
+        problem, report = placement.eligibility.obstacle(nodeid), placement.sightings.fitness.get(nodeid) or Fitness("")
         seen = self._observation(placement, nodeid)
         is_owner = found is not None and found.owner.nodeid == nodeid
-        has_copy = nodeid in placement.strays and not (is_owner or report.unobserved)
-        if placement.lacks_runner(nodeid):
+        has_copy = nodeid in placement.sightings.strays and not (is_owner or report.unobserved)
+        if placement.eligibility.lacks_runner(nodeid):
             problem = TOO_OLD if nodeid in self.too_old & self.members else seen.obstacle
         elif has_copy:
             problem = problem or f"it has a copy of the service: {seen.evidence}"
@@ -591,7 +596,7 @@ class View:
             _shown_observation(seen),
             ready=seen.is_absent and not (problem or is_owner),
             has_copy=has_copy,
-            last_resort=nodeid in placement.last_resorts and not is_owner,
+            last_resort=nodeid in placement.eligibility.last_resorts and not is_owner,
         )
 
     def _with_safe_advice(self, warning: Caveat) -> Caveat:
@@ -616,25 +621,25 @@ class View:
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[State, str]:
         placement = self.placement(name)
         copies = self.why_held_back(name)
-        if not (placement.definition.started or placement.strays):
+        if not (placement.definition.started or placement.sightings.strays):
             return State.STOPPED, STATES[State.STOPPED] + (copies and f", but {copies}")
-        if placement.blame and placement.is_suspended and placement.definition.started:
-            return State.FAILED, why_suspended(name, placement.blame, self.label)
+        if placement.standing.blame and placement.standing.is_suspended and placement.definition.started:
+            return State.FAILED, why_suspended(name, placement.standing.blame, self.label)
         if copies:
             return State.WAITING, f"the service cannot start while {copies}"
         if self.in_maintenance(name):
             scope = "" if self.snapshot.policy.maintenance else f" {name}"
             return State.WAITING, f"the service starts once you run `totemctl service maintenance off{scope}`"
-        if placement.candidates and placement.awaited:
+        if placement.eligibility.candidates and placement.awaited:
             return State.WAITING, placement.why_waiting()
-        if placement.candidates and (unexamined := placement.unexamined(sorted(self.members))):
+        if placement.eligibility.candidates and (unexamined := placement.sightings.unexamined(sorted(self.members))):
             return State.WAITING, f"the service has not yet been examined on {self.short_label(*unexamined)}"
-        if (last := self.snapshot.owners.get(name)) and last.fencer.instance and placement.candidates:
+        if (last := self.snapshot.owners.get(name)) and last.fencer.instance and placement.eligibility.candidates:
             return State.WAITING, f"an attempt to fence {self.label(last.owner.nodeid)} has yet to end"
-        if placement.candidates:
+        if placement.eligibility.candidates:
             return (
                 State.WAITING,
-                f"{self.label(placement.chosen or placement.candidates[0])} is about to start the service",
+                f"{self.label(placement.chosen or placement.eligibility.candidates[0])} is about to start the service",
             )
         if self.awaits_check(name):
             role = "runs the service" if placement.definition.resources.units else "holds the addresses"
@@ -644,7 +649,8 @@ class View:
             return State.WAITING, f"the service starts again after the shutdown ({problems(nodes)})"
         runners = set(self.present.values()) - self.too_old
         undecided = not self.present or any(
-            placement.is_undecided(nodeid) or placement.lacks_runner(nodeid) for nodeid in runners
+            placement.eligibility.is_undecided(nodeid) or placement.eligibility.lacks_runner(nodeid)
+            for nodeid in runners
         )
         return State.WAITING if undecided else State.FAILED, f"no node can run the service ({problems(nodes)})"
 
@@ -654,19 +660,25 @@ class View:
         owner, placement = self.label(found.owner.nodeid), self.placement(name)
         # A signal says only that a write is late, which is normal on a slow host.
         cannot_write = found.owner.nodeid in self._absent_stores
-        if placement.released:
+        if placement.standing.released:
             obstacle = ", but cannot write the shared files" if cannot_write else ""
             return State.WAITING, f"{owner} has stopped the service and given it up{obstacle}"
-        if (state := placement.signalled_state) and cannot_write:
+        if (state := placement.standing.signalled_state) and cannot_write:
             found, reason = replace(found, state=state), f"{owner} cannot write the details to the shared files"
         elif state and state != found.state:
             found, reason = replace(found, state=state), f"{owner} has not reported the details yet"
-        if placement.blame and placement.has_cost_host:
-            reason = f"{reason}; {why_no_reset(name, placement.blame, self.label)}"
+        if placement.standing.blame and placement.standing.has_cost_host:
+            reason = f"{reason}; {why_no_reset(name, placement.standing.blame, self.label)}"
         if found.state == State.BLOCKED:
-            if not (found.terms.watchdog_s or placement.spares_host) and (fencing := self._fencing(name, found)):
+            if not (found.terms.watchdog_s or placement.standing.spares_host) and (
+                fencing := self._fencing(name, found)
+            ):
                 reason = f"{reason}; {fencing}"
-            if placement.has_never_run and placement.definition.started and not placement.has_cost_host:
+            if (
+                placement.standing.has_never_run
+                and placement.definition.started
+                and not placement.standing.has_cost_host
+            ):
                 reason = f"{reason}; {why_spared(name)}"
             return State.BLOCKED, (
                 f"the service did not stop on {owner}: {reason}; "
@@ -675,8 +687,10 @@ class View:
             )
         if cannot_write and found.owner.nodeid in self.too_old:
             return State.UNKNOWN, f"{owner} cannot report on the service, last known as '{found.state}'; {TOO_OLD}"
-        awaits_answer = placement.unobserved and placement.observation(found.owner.nodeid).is_absent
-        if found.state == State.STARTING and (placement.strays or awaits_answer):
+        awaits_answer = (
+            placement.sightings.unobserved and placement.eligibility.observation(found.owner.nodeid).is_absent
+        )
+        if found.state == State.STARTING and (placement.sightings.strays or awaits_answer):
             return State.WAITING, f"the service cannot start while {self.why_held_back(name)}"
         if found.state == State.FAILED and not self.in_maintenance(name):
             return State.STOPPING, reason
@@ -717,7 +731,7 @@ class View:
             )
         if self.snapshot.definitions[name].started and (copies := self.why_held_back(name)):
             return State.WAITING, f"{gone}, and the service cannot start while {copies}"
-        if self.snapshot.definitions[name].started and not self.placement(name).candidates:
+        if self.snapshot.definitions[name].started and not self.placement(name).eligibility.candidates:
             return State.FAILED, f"{gone}, and no other node can run the service ({problems(nodes)})"
         if self.snapshot.definitions[name].started and self.placement(name).awaited:
             return State.WAITING, f"{gone}, and {self.placement(name).why_waiting()}"

@@ -67,10 +67,7 @@ class Host:
             ownership=Ownership(ME, write=None),
             definition=SimpleNamespace(maintenance=False, request=0),
             placement=SimpleNamespace(
-                released=False,
-                signalled_state="",
-                blame=None,
-                spares_host=False,
+                standing=SimpleNamespace(released=False, signalled_state="", blame=None, spares_host=False),
                 gains_without=lambda _: True,
                 may_fence=lambda _: True,
             ),
@@ -238,7 +235,7 @@ def test_a_free_record_needs_no_fencing_and_a_reserved_one_no_runner(instance, i
 
 
 def test_a_service_that_is_released_or_held_up_hides_no_other(host):
-    host.services["db"].placement.released = True
+    host.services["db"].placement.standing.released = True
     host.set_device(RIVAL)
     host.change("web", owner=RIVAL, state="blocked")
     host.faults = {"maintenance"}
@@ -404,7 +401,7 @@ def test_only_the_targets_records_from_before_the_call_are_released_and_the_inte
 def test_a_recovery_withdraws_the_call(host, recovery, agent):
     """[OWN-24]"""
     call_for_blockage(host)
-    vars(host.services["db"].placement).update(recovery)
+    vars(host.services["db"].placement.standing).update(recovery)
     assert host.run() == ["kill"]
     if agent == "has switched":
         host.answer(Power.OFF)

@@ -137,7 +137,7 @@ def test_a_payload_that_returns_at_boot_pins_its_service_beyond_a_release_until_
     site.owner.leave()
     site.change(started=True)
     site.assert_nothing_happens(30)
-    assert "totemctl service acknowledge web unguarded:a" in site.placement.obstacle(2)
+    assert "totemctl service acknowledge web unguarded:a" in site.placement.eligibility.obstacle(2)
     site.change(acknowledged=("unguarded:a",))
     assert site.run(5) == [2]
 
@@ -147,7 +147,7 @@ def test_a_pin_outlasts_the_unmount_of_the_files_that_tell_of_the_payload():
     site.change(started=False)
     site.owner.workloads["web"].units = (UNITS["escapes"],)
     assert site.run(5) == []
-    assert site.placement.candidates == [1]
+    assert site.placement.eligibility.candidates == [1]
 
 
 def test_a_pin_follows_the_payload_while_the_mode_stays_manual():
@@ -156,7 +156,7 @@ def test_a_pin_follows_the_payload_while_the_mode_stays_manual():
         site.owner.workloads["web"].units = (UNITS[kind],)
         site.owner.workloads["web"].warnings = (Caveat(f"{kind}:a", "text"),)
         site.run(2)
-        assert sorted(site.placement.candidates) == candidates
+        assert sorted(site.placement.eligibility.candidates) == candidates
 
 
 def test_a_poweroff_for_another_service_does_not_free_a_payload_that_returns_at_boot():

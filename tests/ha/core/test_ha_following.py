@@ -40,7 +40,7 @@ def test_the_address_follows_switchovers_back_and_forth_without_a_restart_or_a_b
     for primary in (1, 2) * (RECOVERIES_MAX - 1):
         passes_on(cluster, primary)
         assert cluster.run(0.5, 10) == holders(cluster) == [primary]
-    fitness = cluster.placement.fitness
+    fitness = cluster.placement.sightings.fitness
     assert [(one.failures, one.check_fails) for one in fitness.values()] == [(0, True), (0, False), (0, True)]
 
 
@@ -79,7 +79,7 @@ def test_another_problem_of_a_standby_is_not_hidden_by_its_check():
     cluster = following(1)
     cluster.nodes[2].problem = "no interface"
     cluster.run()
-    fitness = cluster.placement.fitness[2]
+    fitness = cluster.placement.sightings.fitness[2]
     assert (fitness.problem, fitness.check_fails) == ("no interface", False)
 
 

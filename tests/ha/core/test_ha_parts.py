@@ -25,7 +25,8 @@ from totemd.ha.core.model.templates import cleanup_of, instance_of
 from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S, SETTLED_S, DaemonRestart
 from totemd.ha.core.node.reporter import ENTRY_BYTES_MAX, REPORT_BYTES_MAX, Reporter
 from totemd.ha.core.node.shutdown import ANSWER_S, HURRY_S, LINGER_S, RELEASE_S, STAY_S, TOGETHER_S, Phase, Shutdown
-from totemd.ha.core.placing.placement import NO_RUNNER, NOT_EXAMINED, SHUTTING_DOWN, Placement
+from totemd.ha.core.placing.eligibility import NO_RUNNER, NOT_EXAMINED, SHUTTING_DOWN
+from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.placing.reasons import why_claimed
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ha.core.timer import Stopwatch, Timer
@@ -295,14 +296,14 @@ def test_what_follows_from_the_owner_record(cluster):
     for mode, state, present, ended, started in product((AUTOMATIC, MANUAL, FROZEN), states, BOTH, (1, 2), BOTH):
         cluster.put(f"{OWNERS}/web", encode(OwnerRecord(cluster.nodes[1].me, Terms(mode=mode), state=state, tenure=2)))
         placement = place(cluster, replace(WEB, started=started), present=present, ended=ended)
-        assert placement.released == (present and ended == 2)
-        if present and not placement.released:
-            assert (placement.host, placement.needs_node) == (1, False)
-            assert placement.runs == (state is State.RUNNING and (started or mode == FROZEN))
-            assert placement.can_stop == (state is not State.BLOCKED and mode != FROZEN)
+        assert placement.standing.released == (present and ended == 2)
+        if present and not placement.standing.released:
+            assert (placement.standing.host, placement.standing.needs_node) == (1, False)
+            assert placement.standing.runs == (state is State.RUNNING and (started or mode == FROZEN))
+            assert placement.standing.can_stop == (state is not State.BLOCKED and mode != FROZEN)
         else:
-            assert (placement.host, placement.runs, placement.can_stop) == (0, False, False)
-            assert placement.needs_node == (started and (placement.released or mode == AUTOMATIC))
+            assert (placement.standing.host, placement.standing.runs, placement.standing.can_stop) == (0, False, False)
+            assert placement.standing.needs_node == (started and (placement.standing.released or mode == AUTOMATIC))
 
 
 def test_a_node_is_undecided_or_lacks_a_runner_only_if_that_is_its_first_obstacle(cluster):
@@ -320,10 +321,10 @@ def test_a_node_is_undecided_or_lacks_a_runner_only_if_that_is_its_first_obstacl
             (NOT_EXAMINED, outdated),
         ]
         first = next((text for text, applies in causes if applies), problem)
-        assert first in placement.obstacle(1)
-        assert (1 in placement.candidates) == (not first)
-        assert placement.lacks_runner(1) == (first == NO_RUNNER)
-        assert placement.is_undecided(1) == (first == NOT_EXAMINED)
+        assert first in placement.eligibility.obstacle(1)
+        assert (1 in placement.eligibility.candidates) == (not first)
+        assert placement.eligibility.lacks_runner(1) == (first == NO_RUNNER)
+        assert placement.eligibility.is_undecided(1) == (first == NOT_EXAMINED)
         assert placement.gains_without(1) == banned
 
 

@@ -9,7 +9,7 @@ from test_ha_decisions import running
 from totemd.documents import encode
 from totemd.ha.core.model.definitions import FenceDevice
 from totemd.ha.core.model.paths import FENCE_DEVICES, NODES
-from totemd.ha.core.placing.placement import TOO_OLD
+from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.status import View
 from totemd.record import replace
 from totemd.releases import CURRENT, PREVIOUS, ClusterVersion, Part, ProgramVersion
@@ -35,11 +35,11 @@ def test_a_runner_that_is_too_old_is_no_candidate_but_its_stray_parts_count(vers
     cluster, _ = running()
     report = replace(cluster.snapshot.reports[2], version=version, heeds_fencing=heeds_fencing)
     cluster.put(f"{NODES}/2", encode(replace(report, services=(replace(report.services[0], stray=True),))))
-    assert cluster.placement.obstacle(2) == obstacle
-    assert cluster.placement.candidates == ([1, 3] if obstacle else [1, 2, 3])
-    assert cluster.placement.strays == [2]
+    assert cluster.placement.eligibility.obstacle(2) == obstacle
+    assert cluster.placement.eligibility.candidates == ([1, 3] if obstacle else [1, 2, 3])
+    assert cluster.placement.sightings.strays == [2]
     cluster.put(f"{NODES}/2", encode(replace(report, services=())))
-    assert cluster.placement.is_undecided(2) == (not obstacle)
+    assert cluster.placement.eligibility.is_undecided(2) == (not obstacle)
 
 
 def test_commands_do_not_count_on_fencing_a_node_that_is_too_old():

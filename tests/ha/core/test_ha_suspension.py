@@ -222,7 +222,7 @@ def test_a_mistaken_edit_shows_without_fencing_too(changes):
     site = Site(devices=())
     block_next_start(site, (), **changes)
     site.run(2)
-    assert site.nodes[2].runner.services["web"].placement.has_never_run == bool(changes)
+    assert site.nodes[2].runner.services["web"].placement.standing.has_never_run == bool(changes)
 
 
 def test_the_setup_that_has_run_outlasts_a_release():

@@ -68,7 +68,7 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
     view = session.services.view()
     try:
         losses = tuple(filter(None, map(_loss, _resources(view, name))))
-        for nodeid, report in view.placement(name).fitness.items():
+        for nodeid, report in view.placement(name).sightings.fitness.items():
             if nodeid != view.ring.nodeid and any(_is_current(report, loss.resource) for loss in losses):
                 raise OperatorError(f"the disk of {view.label(nodeid)} is current: run the service there, or resync")
         if (

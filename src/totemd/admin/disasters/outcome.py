@@ -177,7 +177,7 @@ def _steps(view: View, service: ServiceStatus) -> Iterator[str]:
         can_join = options == "--clear allow" and definition.allow != (NOBODY,)
         joining = "let one of its allowed nodes join, or " if can_join else ""
         yield f"{joining}run `totemctl service set {name} {options}`"
-    fitness = view.placement(name).fitness.get(me)
+    fitness = view.placement(name).sightings.fitness.get(me)
     if fitness and any(warning.id.startswith(f"{OUTDATED_DISK}:") for warning in fitness.warnings):
         yield (
             "let DRBD connect to the other server's disk and finish its resync, unless that disk is lost; "

@@ -353,4 +353,4 @@ def should_run(view: View, service: ServiceStatus) -> bool:
 
 def is_stranded(view: View, service: ServiceStatus) -> bool:
     """Return whether the service should run, but no member is allowed to run it."""
-    return should_run(view, service) and all(map(view.placement(service.name).ban, view.members))
+    return should_run(view, service) and all(map(view.placement(service.name).eligibility.ban, view.members))

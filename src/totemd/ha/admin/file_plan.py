@@ -304,7 +304,7 @@ class FilePlan:
             # Only the runners know the last valid form of a damaged definition.
             return ServiceEffect.RESTART if self.view.held(name) else ServiceEffect.ADOPT
         placement = self._future.placement(name)
-        if placement.ban(nodeid) or placement.reason_to_move:
+        if placement.eligibility.ban(nodeid) or placement.reason_to_move:
             return ServiceEffect.MOVE
         restarts = not same_resources(old.resources, new.resources)
         gains_watchdog = new.terms.watchdog_s and not old.terms.watchdog_s

@@ -113,11 +113,11 @@ def try_guests(
     """
     by_service = {}
     for name in sorted(view.snapshot.definitions.keys() & names) if view.ring.quorate else ():
-        units = (unit.name for one in view.placement(name).fitness.values() for unit in one.units)
+        units = (unit.name for one in view.placement(name).sightings.fitness.values() for unit in one.units)
         if not any(map(QEMU_UNIT.fullmatch, units)):
             continue
         inquiry = Inquiry(name, view.snapshot.definitions[name])
-        only = (target, view.placement(name).host) if target else ()
+        only = (target, view.placement(name).standing.host) if target else ()
         # After a refusal, the nodes' periodic trials have to do.
         with suppress(Refused):
             answers = assessed(access, view, inquiry, lambda _: None, TRY_GUESTS, only)
@@ -132,7 +132,7 @@ def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> b
     def failed(warnings: Iterable[Caveat]) -> set[Caveat]:
         return {one for one in warnings if one.id.partition(":")[0] == UNSTARTABLE}
 
-    reports = view.placement(name).fitness if name in view.snapshot.definitions else {}
+    reports = view.placement(name).sightings.fitness if name in view.snapshot.definitions else {}
     return all(
         failed(answer.warnings) == failed(report.warnings) and answer.qemu_version == report.exposure.qemu_version
         for nodeid, answer in answers.items()

@@ -69,9 +69,9 @@ def _method(
     placement = view.placement(name)
     if not has_guests(placement):
         return MoveMethod.RESTART, ""
-    if not placement.owner:
+    if not placement.standing.owner:
         return MoveMethod.UNKNOWN, "it runs on no node now"
-    source = answers.get(placement.owner, _NO_ANSWER)
+    source = answers.get(placement.standing.owner, _NO_ANSWER)
     if manner is Manner.SAVE:
         return _method_without_copy(view, name, source)
     target = answers.get(destination.nodeid, Assessment())
@@ -82,7 +82,7 @@ def _method(
         return MoveMethod.SHUTDOWN, ", and ".join(dict.fromkeys([obstacle, source.why_not_saved]))
     if obstacle:
         return MoveMethod.SAVED, obstacle
-    for nodeid in (placement.owner, destination.nodeid):
+    for nodeid in (placement.standing.owner, destination.nodeid):
         answer = answers.get(nodeid, _NO_ANSWER)
         if answer.problem:
             return MoveMethod.UNKNOWN, f"{view.label(nodeid)} cannot tell: {answer.problem}"
@@ -95,7 +95,7 @@ def _method_without_copy(view: View, name: str, source: Assessment) -> tuple[Mov
     if view.migration(name).is_under_way:
         return MoveMethod.UNKNOWN, "it cannot be examined during its live move"
     if source.problem:
-        return MoveMethod.UNKNOWN, f"{view.label(view.placement(name).owner)} cannot tell: {source.problem}"
+        return MoveMethod.UNKNOWN, f"{view.label(view.placement(name).standing.owner)} cannot tell: {source.problem}"
     return MoveMethod.SAVED, ""
 
 
@@ -122,7 +122,7 @@ def check_live(plan: Iterable[PlannedMove]) -> None:
 def is_refused(view: View, name: str) -> bool:
     """Return whether the owner has given a move up, and does not try again yet."""
     placement = view.placement(name)
-    report = placement.fitness.get(placement.owner)
+    report = placement.sightings.fitness.get(placement.standing.owner)
     return report is not None and any(warning.id == f"{MOVE_REFUSED}:{name}" for warning in report.warnings)
 
 
@@ -134,11 +134,11 @@ def has_move_to_cancel(view: View, name: str) -> bool:
         if migration.progress.phase not in REVERSIBLE:
             raise too_late(name)
         return True
-    owner = placement.owner
-    wants_to_leave = placement.target not in (0, owner) or placement.ban(owner) or placement.reason_to_move
+    owner = placement.standing.owner
+    wants_to_leave = placement.target not in (0, owner) or placement.eligibility.ban(owner) or placement.reason_to_move
     if not (owner and wants_to_leave) or is_refused(view, name):
         return False
-    if not (has_guests(placement) and placement.runs):
+    if not (has_guests(placement) and placement.standing.runs):
         raise Refused("invalid", f"only a live move can be cancelled, and {name} is not moving live")
     return True
 

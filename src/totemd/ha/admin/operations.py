@@ -226,7 +226,7 @@ class Admin:
             definition = changeable(view, name)
             nodes = view.service(name).nodes
             had_copy = any(warning.id == f"{STRAY_COPY}:{name}" for node in nodes for warning in node.warnings)
-            is_started = definition.started and not view.placement(name).blame
+            is_started = definition.started and not view.placement(name).standing.blame
             if is_started and not had_copy and not any(node.failures for node in nodes):
                 return {}
             return request(view, name, replace(definition, started=True))
@@ -256,7 +256,7 @@ class Admin:
                 # No node may have reported these yet.
                 current |= definition.disk_warnings
             # A pin outlasts its node's warning, and is lifted only by name.
-            pins = set(view.placement(name).pins)
+            pins = set(view.placement(name).eligibility.pins)
             current = current | pins if ids else current - pins
             mounts = [one for one in current | before if one.startswith(f"{MOUNT}:")]
             named = {each for one in ids for each in (mounts if one == UNFENCED_DISK else [one])}
@@ -316,7 +316,7 @@ class Admin:
                 require(view, LIVE_MIGRATION)
                 if not service.has_guests:
                     raise Refused("invalid", f"{name} cannot move live, because it has no unit ha-qemu@NAME.service")
-            source = placement.owner
+            source = placement.standing.owner
             target = nodeid or successor(view, name)
             plan.clear()
             has_arrived = target == service.nodeid and placement.target in (0, target)
@@ -324,7 +324,7 @@ class Admin:
             if has_arrived or is_requested:
                 return {}
             check_movable(view, name)
-            if target not in placement.candidates:
+            if target not in placement.eligibility.candidates:
                 raise Refused("invalid", f"cannot move {name} to {obstacle(service, target)}")
             check_startable(view, name)
             if destination := view.destinations([name], target).get(name):
@@ -361,7 +361,7 @@ class Admin:
         def decide(view: View) -> Writes:
             nonlocal source
             definition = changeable(view, name)
-            source = view.placement(name).owner
+            source = view.placement(name).standing.owner
             if not moves.has_move_to_cancel(view, name):
                 return {}
             require(view, LIVE_MIGRATION)
@@ -441,7 +441,7 @@ class Admin:
                 if changeable(view, name).started:
                     successor(view, name, destinations)
                     plan.append(moves.forecast(view, name, destinations[name], answers.get(name, {}), manner))
-                if view.placement(name).runs:
+                if view.placement(name).standing.runs:
                     check_startable(view, name)
             if manner is Manner.LIVE:
                 moves.check_live(plan)
@@ -503,7 +503,7 @@ class Admin:
             polled_at = time.monotonic()
             view = self.view()
             expected = view.ring.quorate and nodeid in view.members and name in view.snapshot.definitions
-            if not expected or nodeid in view.placement(name).fitness:
+            if not expected or nodeid in view.placement(name).sightings.fitness:
                 return
             pause(polled_at, POLL_S)
 
@@ -519,7 +519,7 @@ class Admin:
 def _why_not_in_effect(name: str, version: int, until: float, view: View) -> str:
     """Return what a new definition waits for. The members have `until` to report on it."""
     changeable(view, name)
-    silent = sorted(view.members - view.placement(name).fitness.keys())
+    silent = sorted(view.members - view.placement(name).sightings.fitness.keys())
     if version and silent and time.monotonic() < until:
         return f"waiting for {view.short_label(*silent)} to examine {name}"
     return why_pending(name, version, view)
@@ -530,7 +530,7 @@ def _requests_for_drain(view: View, names: Collection[str], manner: Manner) -> W
     writes: Writes = {}
     for name in names:
         placement = view.placement(name)
-        is_moving = placement.target not in (0, placement.owner) and placement.definition.started
+        is_moving = placement.target not in (0, placement.standing.owner) and placement.definition.started
         if moves.is_refused(view, name):
             writes = {**writes, **request(view, name, changeable(view, name))}
         elif is_moving and manner not in (Manner.ANY, placement.manner):

@@ -44,7 +44,7 @@ def holdup(view: View, definition: Definition) -> str:
     """Name a service that keeps this one from starting and is not on its way, with the remedy; "" if there is none."""
     needed = list(definition.after)
     for name in needed:
-        if name not in view.snapshot.definitions or view.placement(name).runs:
+        if name not in view.snapshot.definitions or view.placement(name).standing.runs:
             continue
         other = view.snapshot.definitions[name]
         if not other.started:
@@ -60,7 +60,7 @@ def check_startable(view: View, name: str) -> None:
     """Raise Refused if the service might stay down after a restart or move."""
     placement = view.placement(name)
     cause = holdup(view, placement.definition)
-    if not cause and placement.runs and placement.awaited:
+    if not cause and placement.standing.runs and placement.awaited:
         cause = f"{placement.awaited[0]}, which does not run yet: try again when it does"
     if cause:
         raise Refused("invalid", f"nothing was changed, because {name} cannot start again without {cause}")

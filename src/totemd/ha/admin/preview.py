@@ -12,7 +12,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
-from totemd.ha.core.placing.placement import TOO_OLD
+from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.risks import risks_on
 from totemd.ha.status import (
     ESCAPING,
@@ -100,7 +100,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         if failures and all(failure for _, failure in failures):
             causes = "; ".join(by_text(failures))
             refusals.append(f"no node would run the service, because the check passes on none ({causes})")
-    if found and old and view.placement(name).runs and (cause := holdup(view, new)):
+    if found and old and view.placement(name).standing.runs and (cause := holdup(view, new)):
         is_banned = new.allow and found.owner.nodeid not in new.allow
         if is_banned or not same_parts(old, new):
             refusals.append(f"{name} would stop, and cannot start again without {cause}")

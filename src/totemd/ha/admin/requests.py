@@ -79,7 +79,7 @@ def stop_request(view: View, name: str) -> Writes:
     """Return the write that stops a service until it is started again."""
     tolerated = State.LOST
     is_blocked = find_service(view, name).state == State.BLOCKED
-    if is_blocked and view.placement(name).has_never_run:
+    if is_blocked and view.placement(name).standing.has_never_run:
         # Otherwise each cleanup would lead to the next start, which blocks again.
         tolerated = State.BLOCKED
     definition = changeable(view, name, despite=tolerated)
@@ -103,7 +103,7 @@ def removal(view: View, name: str) -> Writes:
 
 def check_movable(view: View, name: str) -> None:
     """Raise Refused if a possible copy would keep every other node from taking the service (OWN-33)."""
-    if view.placement(name).unobserved:
+    if view.placement(name).sightings.unobserved:
         raise Refused("invalid", f"{name} cannot move while {view.why_held_back(name)}")
 
 
@@ -143,7 +143,7 @@ def why_pending(name: str, written: int, view: View) -> str:
         if service.state != State.STOPPED:
             return summary(service)
         # MIG-5: the guest may yet resume in order to shut down, and so write to its disks.
-        has_receiver = any(report.has_receiver for report in view.placement(name).fitness.values())
+        has_receiver = any(report.has_receiver for report in view.placement(name).sightings.fitness.values())
         return f"waiting for the live move of {name} to end" if has_receiver else ""
     if any(node.failures and view.snapshot.report_versions[node.nodeid] < written for node in service.nodes):
         return f"waiting for the nodes to reset the failure counts of {name}"
@@ -156,13 +156,13 @@ def why_pending(name: str, written: int, view: View) -> str:
     if found is None or service.state != State.RUNNING:
         return summary(service)
     placement, owner = view.placement(name), found.owner.nodeid
-    done = found.request == definition.request and owner in placement.fitness
-    if done and placement.ban(owner):
+    done = found.request == definition.request and owner in placement.sightings.fitness
+    if done and placement.eligibility.ban(owner):
         if is_refused(view, name):
             raise failure(service, f"; `totemctl service move {name}` tries again{save_advice(view, name)}")
         done = False
     # Until the owner has given up the addresses, a check that fails there has not had its effect.
-    done = done and not placement.fitness[owner].check_fails
+    done = done and not placement.sightings.fitness[owner].check_fails
     return "" if done else f"waiting for {service.node} to act on the request for service {name}"
 
 

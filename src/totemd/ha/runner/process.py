@@ -32,7 +32,7 @@ from totemd.ha.core.model.memory import capacity_mib
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
 from totemd.ha.core.node.runner import Runner
-from totemd.ha.core.placing.placement import SHUTTING_DOWN
+from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
 from totemd.ha.fencing.agent import call_stored
 from totemd.ha.logs import bounded

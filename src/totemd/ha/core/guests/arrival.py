@@ -5,7 +5,8 @@ from typing import Final
 from totemd.ha.core.local.incidents import Incidents
 from totemd.ha.core.local.local_copy import LocalCopy
 from totemd.ha.core.local.situation import Process, Situation
-from totemd.ha.core.placing.placement import DRAINED, Placement
+from totemd.ha.core.placing.eligibility import DRAINED
+from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ownership.migration import NO_MIGRATION, Ending, Migration, Phase
 from totemd.ownership.rules import OwnerRecord
@@ -27,8 +28,8 @@ def resuming(migration: Migration) -> Migration:
 
 def _has_rescuer(situation: Situation, placement: Placement) -> bool:
     """Return whether a host that stays up may run the service."""
-    staying = placement.fitness.keys() - situation.going_hosts
-    return any(placement.ban(nodeid) in ("", DRAINED) for nodeid in staying)
+    staying = placement.sightings.fitness.keys() - situation.going_hosts
+    return any(placement.eligibility.ban(nodeid) in ("", DRAINED) for nodeid in staying)
 
 
 class Arrival:
@@ -95,7 +96,7 @@ class Arrival:
         self.is_urgent = is_under_way and can_start and (is_due or self._must_take_back(situation, placement))
 
         would_abandon = has_receiver and situation.leaving is not None
-        is_in_use = is_under_way and placement.host and situation.lease.quorate
+        is_in_use = is_under_way and placement.standing.host and situation.lease.quorate
         self._leaving.run_if(would_abandon)
         self._unclaimed.run_if(would_abandon and not is_in_use)
         has_waited = self._leaving.reached(HOLD_S) or self._unclaimed.reached(UNCLAIMED_S)
@@ -103,23 +104,31 @@ class Arrival:
 
     def _must_rescue(self, situation: Situation, placement: Placement) -> bool:
         """Return whether the memory would go down with the target's host, because no node would claim as usual."""
-        report = placement.fitness.get(self.migration.target)
+        report = placement.sightings.fitness.get(self.migration.target)
         if not (report and report.has_receiver and self.migration.target in situation.going_hosts):
             return False
         definition = placement.definition
         is_held_back = situation.is_ending or situation.maintenance or definition.maintenance
-        is_unclaimed = is_held_back or not (definition.started and placement.candidates)
-        return is_unclaimed and placement.ban(self._me.nodeid) in ("", DRAINED) and not placement.pins
+        is_unclaimed = is_held_back or not (definition.started and placement.eligibility.candidates)
+        return (
+            is_unclaimed
+            and placement.eligibility.ban(self._me.nodeid) in ("", DRAINED)
+            and not placement.eligibility.pins
+        )
 
     def _must_take_back(self, situation: Situation, placement: Placement) -> bool:
         """Return whether this is a drained source, without which the guests would stay paused."""
         nodeid = self._me.nodeid
         definition = placement.definition
-        if self.migration.source != nodeid or placement.ban(nodeid) != DRAINED or placement.pins:
+        if (
+            self.migration.source != nodeid
+            or placement.eligibility.ban(nodeid) != DRAINED
+            or placement.eligibility.pins
+        ):
             return False
         if situation.starts_nothing or situation.maintenance or definition.maintenance or not definition.started:
             return False
-        return self._copy.state is State.STARTING or not (placement.candidates or placement.heir)
+        return self._copy.state is State.STARTING or not (placement.eligibility.candidates or placement.heir)
 
     def _inherited(self, stored: OwnerRecord | None) -> Migration:
         if stored is None:

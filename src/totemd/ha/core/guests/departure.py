@@ -36,15 +36,15 @@ _WORKING: Final = FOREIGN | {State.STARTING, State.RUNNING, State.PAUSED}
 def has_guests(placement: Placement) -> bool:
     """Return whether the service has a QEMU guest, among its listed units or those that its owner reports."""
     units = list(placement.definition.resources.units)
-    if placement.owner in placement.fitness:
-        units += [unit.name for unit in placement.fitness[placement.owner].units]
+    if placement.standing.owner in placement.sightings.fitness:
+        units += [unit.name for unit in placement.sightings.fitness[placement.standing.owner].units]
     return any(map(QEMU_UNIT.fullmatch, units))
 
 
 def why_not_live(placement: Placement, destination: Destination | None, label: Callable[[NodeId], str]) -> str:
     """Return what in the nodes' reports rules out a live move of a running guest, or ""."""
     # Any node may be the next owner, so all must know what a receiver is.
-    if outdated := placement.runners_without(LIVE_MIGRATION):
+    if outdated := placement.sightings.runners_without(LIVE_MIGRATION):
         return f"totemd-services on {label(outdated[0])} is older than release {LIVE_MIGRATION.since}"
     if destination is None:
         return _NO_NODE
@@ -254,9 +254,9 @@ class Departure:
             return f"an administrator moved it to {label(placement.target)} instead"
         if hurry := self._hurry():
             return hurry
-        if target and target not in placement.candidates and not placement.is_undecided(target):
+        if target and target not in placement.eligibility.candidates and not placement.eligibility.is_undecided(target):
             is_member = target in self._situation.lease.members
-            obstacle = placement.obstacle(target) if is_member else "it has left the ring"
+            obstacle = placement.eligibility.obstacle(target) if is_member else "it has left the ring"
             return f"{label(target)} can no longer take it: {obstacle}"
         if stop is None:
             return "the move was called off"
@@ -307,7 +307,7 @@ class Departure:
         placement = self._placement
         better_node = placement.chosen if placement.reason_to_move else 0
         destination = self._process.destination(self._name, placement.target or better_node)
-        if destination is None and any(map(placement.is_undecided, self._situation.lease.members)):
+        if destination is None and any(map(placement.eligibility.is_undecided, self._situation.lease.members)):
             self._wait(_NO_NODE)
         elif obstacle := why_not_live(placement, destination, self._process.host.label):
             has_lost_target = destination is None and self.is_active
@@ -320,7 +320,7 @@ class Departure:
 
     def _order(self, stop: Stop, stored: OwnerRecord) -> None:
         # MIG-2: the target learns of its duties from the record, and the next choice of a target counts this one.
-        if not stored.migration == self._placement.migration == self.migration:
+        if not stored.migration == self._placement.standing.migration == self.migration:
             self._wait("the shared files could not be written")
             return
         self._enter(_Stage.ORDERED)

@@ -40,6 +40,6 @@ class Examination:
             self._quorate.reset()
         elif lease.present is not None:
             self._quorate.run_if(lease.quorate)
-            awaited = set(placement.unexamined(lease.members)) - {self._nodeid}
+            awaited = set(placement.sightings.unexamined(lease.members)) - {self._nodeid}
             wait_s = NO_RUNNER_WAIT_S if awaited.isdisjoint(lease.present.values()) else SILENT_RUNNER_WAIT_S
             self.complete = not awaited or self._quorate.reached(wait_s)

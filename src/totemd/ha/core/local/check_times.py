@@ -78,10 +78,12 @@ class Standbys:
 
 def standbys_of(placement: Placement, me: NodeId) -> Standbys:
     """Sum up the reports of the nodes other than `me`."""
-    reports = {nodeid: fitness for nodeid, fitness in placement.fitness.items() if nodeid != me}
+    reports = {nodeid: fitness for nodeid, fitness in placement.sightings.fitness.items() if nodeid != me}
     return Standbys(
         can_take=placement.gains_without(me),
-        can_retry=any(fitness.failures and not placement.ban(nodeid) for nodeid, fitness in reports.items()),
+        can_retry=any(
+            fitness.failures and not placement.eligibility.ban(nodeid) for nodeid, fitness in reports.items()
+        ),
         exceeded_s=max((fitness.exposure.exceeded_startup_s for fitness in reports.values()), default=0.0),
     )
 

@@ -16,7 +16,8 @@ from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.node.reporter import Reporter
 from totemd.ha.core.node.shutdown import Phase, Shutdown
 from totemd.ha.core.node.stake import stake_in
-from totemd.ha.core.placing.placement import SHUTTING_DOWN, Placement
+from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
+from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.placing.plan import Destination, live_destination, plan
 from totemd.ha.core.placing.turns import ColdStart, Turns
 from totemd.ha.core.ports import Host, Purpose, Stop

@@ -18,14 +18,14 @@ def stake_of(nodeid: NodeId, owner: NodeId, able: Set[NodeId]) -> Stake:
 def stake_in(placement: Placement, held: OwnerRecord | None, nodeid: NodeId) -> Stake:
     """Return a node's stake in a service whose owner record is `held`."""
     able: set[NodeId] = set()
-    if placement.definition.started and not placement.is_suspended:
-        able = set(placement.candidates) - placement.last_resorts
-    if placement.runs:
+    if placement.definition.started and not placement.standing.is_suspended:
+        able = set(placement.eligibility.candidates) - placement.eligibility.last_resorts
+    if placement.standing.runs:
         # What prevents a start need not end a running service.
-        able.add(placement.host)
-    if placement.host and held is not None and held.terms.mode == MANUAL:
-        can_be_fenced = held.power_fenced and placement.host in placement.switchable
-        if not (can_be_fenced and placement.may_fence(placement.host)):
+        able.add(placement.standing.host)
+    if placement.standing.host and held is not None and held.terms.mode == MANUAL:
+        can_be_fenced = held.power_fenced and placement.standing.host in placement.switchable
+        if not (can_be_fenced and placement.may_fence(placement.standing.host)):
             # However ready the other node is, it would wait for an administrator.
-            able &= {placement.host}
-    return stake_of(nodeid, placement.host, able)
+            able &= {placement.standing.host}
+    return stake_of(nodeid, placement.standing.host, able)

@@ -80,7 +80,7 @@ class _Layout:
     def missing_mib(self, name: str, nodeid: NodeId) -> int:
         """Return how much memory a candidate is known to lack if the service is on it."""
         placement = self._placements[name]
-        capacity_mib = placement.capacity_mib(nodeid)
+        capacity_mib = placement.sightings.capacity_mib(nodeid)
         if not (placement.memory_mib and capacity_mib):
             return 0
         added_mib = 0 if self.nodes.get(name) == nodeid else placement.memory_mib
@@ -108,9 +108,9 @@ class _Layout:
             nodes = _least(nodes, self._passed_over.__contains__)
         if first in nodes:
             return [first]
-        if placement.last_resorts:
-            nodes = _least(nodes, placement.last_resorts.__contains__)
-            nodes = _least(nodes, placement.least_likely.__contains__)
+        if placement.eligibility.last_resorts:
+            nodes = _least(nodes, placement.eligibility.last_resorts.__contains__)
+            nodes = _least(nodes, placement.eligibility.least_likely.__contains__)
         roomy = placement.with_room(nodes, self._used_mib)
         nodes = roomy or nodes
         if name in self._partners:
@@ -151,7 +151,7 @@ class _Layout:
         names.sort(key=lambda name: self._freedom(name, options[name]))
         total = len(self.nodes) + len(names)
         for name in names:
-            former = self._placements[name].former_owner
+            former = self._placements[name].standing.former_owner
             # A gradual shutdown gathers the services on the last nodes, which must not get them all back.
             is_below_share = self._load[former] < ceil(total / len(options[name]))
             if former in options[name] and is_below_share and former in best(name):
@@ -186,7 +186,7 @@ class _Layout:
                 continue
             placement = self._placements[name]
             present = self.take([name])
-            best = self._least_loaded(self._best(name, placement.candidates, placement.target))
+            best = self._least_loaded(self._best(name, placement.eligibility.candidates, placement.target))
             self.put(present)
             if reason := self._reason_to_move(name, best):
                 moves[name] = best, reason
@@ -196,7 +196,11 @@ class _Layout:
     def _is_misplaced(self, name: str) -> bool:
         placement = self._placements[name]
         definition = placement.definition
-        if not (definition.failback or definition.apart_from) or definition.maintenance or not placement.candidates:
+        if (
+            not (definition.failback or definition.apart_from)
+            or definition.maintenance
+            or not placement.eligibility.candidates
+        ):
             return False
         nodeid = self.nodes[name]
         if definition.failback and placement.preference(nodeid):
@@ -205,7 +209,7 @@ class _Layout:
 
     def _reason_to_move(self, name: str, best: NodeId) -> str:
         placement = self._placements[name]
-        if best in placement.last_resorts or self.missing_mib(name, best):
+        if best in placement.eligibility.last_resorts or self.missing_mib(name, best):
             return ""
         clashes = self._clashes(name)
         here = clashes[self.nodes[name]]
@@ -225,9 +229,9 @@ class _Layout:
                 settled[name] = claims[name]
             elif placement.heir and placement.heir not in self._passed_over:
                 settled[name] = placement.heir
-            elif placement.candidates and (placement.is_unplaced or name in claimable):
-                options[name] = placement.candidates
-            elif nodeid := placement.target or placement.host:
+            elif placement.eligibility.candidates and (placement.is_unplaced or name in claimable):
+                options[name] = placement.eligibility.candidates
+            elif nodeid := placement.target or placement.standing.host:
                 settled[name] = nodeid
         self.put(settled)
         self.place(options)
@@ -239,12 +243,14 @@ def _link(placements: Mapping[str, Placement]) -> list[str]:
     dependents = defaultdict[str, set[NodeId]](set)
     changed = []
     for placement in placements.values():
-        for other in placement.definition.after if placement.can_stop else ():
-            dependents[other].add(placement.host)
+        for other in placement.definition.after if placement.standing.can_stop else ():
+            dependents[other].add(placement.standing.host)
     for name, placement in placements.items():
         if not (placement.definition.after or placement.dependents or name in dependents):
             continue
-        awaited = [other for other in placement.definition.after if other in placements and not placements[other].runs]
+        awaited = [
+            other for other in placement.definition.after if other in placements and not placements[other].standing.runs
+        ]
         if (awaited, dependents[name]) != (placement.awaited, placement.dependents):
             placement.awaited = awaited
             placement.dependents = dependents[name]
@@ -277,7 +283,7 @@ def plan(
 
 
 def _other_nodes(placement: Placement, nodeid: NodeId) -> list[NodeId]:
-    return [other for other in placement.candidates if other != nodeid]
+    return [other for other in placement.eligibility.candidates if other != nodeid]
 
 
 def destinations(
@@ -291,7 +297,7 @@ def destinations(
     layout.fill({}, ())
     options = {}
     for name in names:
-        others = _other_nodes(placements[name], placements[name].owner)
+        others = _other_nodes(placements[name], placements[name].standing.owner)
         if nodes := [nodeid for nodeid in others if target in (0, nodeid)]:
             options[name] = nodes
     layout.take(options)
@@ -299,7 +305,7 @@ def destinations(
     result = {}
     for name in options:
         nodeid = layout.nodes[name]
-        is_unknown = placements[name].memory_mib and not placements[name].capacity_mib(nodeid)
+        is_unknown = placements[name].memory_mib and not placements[name].sightings.capacity_mib(nodeid)
         result[name] = Destination(nodeid, None if is_unknown else not layout.missing_mib(name, nodeid))
     return result
 
@@ -311,7 +317,7 @@ def live_destination(placements: Mapping[str, Placement], name: str, target: Nod
         return planned
     nodeid = planned.nodeid
     others = (placement for other, placement in placements.items() if other != name)
-    used_mib = sum(placement.memory_mib for placement in others if nodeid in (placement.host, placement.heir))
+    used_mib = sum(placement.memory_mib for placement in others if nodeid in (placement.standing.host, placement.heir))
     return Destination(nodeid, fits=bool(placements[name].with_room([nodeid], {nodeid: used_mib})))
 
 

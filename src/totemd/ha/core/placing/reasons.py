@@ -41,7 +41,7 @@ def why_claimed(
     if stored is None:
         return choice
     last_owner = label(stored.owner.nodeid)
-    if stored.has_ended(placement.ended):
+    if stored.has_ended(placement.sightings.ended):
         return f"{last_owner} gave the service up while it could not write the shared files, and {choice}"
     if stored.owner.instance:
         return f"{last_owner} was lost, and {choice}"

@@ -307,14 +307,14 @@ class Fencer:
         if owner_record is None:
             return None
         owner = owner_record.owner
-        is_free = not owner.instance or service.placement.released
+        is_free = not owner.instance or service.placement.standing.released
         has_device = owner.nodeid in self._tests.results
         if is_free or not has_device or not service.placement.may_fence(owner.nodeid):
             return None
         if owner.instance in (self._lease.present or ()):
-            state = service.placement.signalled_state or owner_record.state
+            state = service.placement.standing.signalled_state or owner_record.state
             will_reset_itself = bool(owner_record.terms.watchdog_s)
-            if state == State.BLOCKED and not (will_reset_itself or service.placement.spares_host):
+            if state == State.BLOCKED and not (will_reset_itself or service.placement.standing.spares_host):
                 return Cause.BLOCKED
             return None
         if owner_record.terms.allows_takeover or owner.nodeid in self._lease.paused:
@@ -485,7 +485,7 @@ class Fencer:
         nobody = replace(owner_record.owner, instance="")
         reason = f"{self._host.label(attempt.target)} was powered off, because {attempt.cause.value}"
         released = owner_record.followed_by(nobody, owner_record.terms, reason)
-        self._write(name, replace(released, blame=after_loss(self._services[name].placement.blame)))
+        self._write(name, replace(released, blame=after_loss(self._services[name].placement.standing.blame)))
 
     def _end_attempt(self) -> None:
         """Forget the attempt. If its intent remains, the next decision removes that."""

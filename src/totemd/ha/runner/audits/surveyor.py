@@ -81,7 +81,9 @@ class Surveyor:
         resources = replace(workload.resources, check=service.definition.resources.check)
         if allow and self._nodeid not in allow:
             return Subject(resources)
-        reports = {node: fitness for node, fitness in service.placement.fitness.items() if not allow or node in allow}
+        reports = {
+            node: fitness for node, fitness in service.placement.sightings.fitness.items() if not allow or node in allow
+        }
         routes = frozenset(version for fitness in reports.values() for version in fitness.exposure.default_routes)
         if workload.condition is State.RUNNING:
             return Subject(resources, tuple(unit.name for unit in workload.units), default_routes=routes)

@@ -1,0 +1,179 @@
+"""Finds the nodes that can run a service, and says why the others cannot."""
+
+import shlex
+from collections.abc import Collection
+from typing import Final
+
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.observation import (
+    UNEXAMINED,
+    Ability,
+    Observation,
+    combine,
+    maybe_unable,
+    present,
+    unable,
+    unlikely,
+)
+from totemd.ha.core.model.warning_kinds import CUT_OFF, MISSING, PORT_TAKEN, UNGUARDED, UNSTARTABLE
+from totemd.ha.core.placing.risks import accepts_second_copy
+from totemd.ha.core.placing.sightings import Sightings
+from totemd.ha.core.placing.standing import Standing
+from totemd.ids import NodeId
+from totemd.releases import PREVIOUS
+
+NO_RUNNER: Final = "totemd-services is not running on that node"
+NOT_EXAMINED: Final = UNEXAMINED.obstacle
+DRAINED: Final = "the node is drained"
+SHUTTING_DOWN: Final = "the node is shutting down"
+TOO_OLD: Final = f"its totemd-services is older than release {PREVIOUS}: upgrade the node"
+_STRAY: Final = "some of its units or addresses are active"
+_FORECASTS: Final = (MISSING, PORT_TAKEN, CUT_OFF)
+"""The kinds of warning that predict a failed or useless start, unless an administrator has acknowledged them."""
+
+
+class Eligibility:
+    """Judges each node by itself, without regard to the other services."""
+
+    def __init__(
+        self, name: str, definition: Definition, drained: Collection[NodeId], sightings: Sightings, standing: Standing
+    ) -> None:
+        self._name = name
+        self._definition = definition
+        self._drained = drained
+        self._sightings = sightings
+        self._standing = standing
+        self._doubts: dict[NodeId, str] = {}
+        """Why a node is ruled out although its report has no problem."""
+        self.pins = self._find_pins()
+        """The warnings that keep the service on its last node until they are acknowledged (OWN-14)."""
+
+        able = [nodeid for nodeid in sightings.fitness if not self.obstacle(nodeid)]
+        self._doubts = self._find_doubts(able)
+        self.candidates = [nodeid for nodeid in able if nodeid not in self._doubts]
+        """The nodes that can run the service, by node id."""
+        self.last_resorts = set(filter(self._has_forecast, self.candidates))
+        """The candidates on which a start is not expected to work (OWN-32)."""
+        self.least_likely = {nodeid for nodeid in self.last_resorts if self.forecast(nodeid).ability is Ability.UNABLE}
+        """Those of them that are known to lack something, such as a program."""
+
+    # What rules a node out
+
+    def ban(self, nodeid: NodeId) -> str:
+        """Return why an administrator's settings keep the service off a node, or "" if they do not."""
+        allow = self._definition.allow
+        if allow and nodeid not in allow:
+            return "the node is not one of the service's allowed nodes"
+        if nodeid in self._drained:
+            return DRAINED
+        return ""
+
+    def obstacle(self, nodeid: NodeId) -> str:
+        """Return why a node cannot run the service, or "" if it can."""
+        if ban := self.ban(nodeid):
+            return ban
+        report = self._sightings.reports.get(nodeid)
+        if report is None:
+            return NO_RUNNER
+        if report.is_too_old:
+            return TOO_OLD
+        fitness = self._sightings.fitness.get(nodeid)
+        if report.leaving:
+            # A runner gives its reason for leaving as the problem.
+            return fitness.problem if fitness and fitness.problem else SHUTTING_DOWN
+        if report.instance in self._sightings.ended:
+            return "the node cannot write to the shared files"
+        if self.pins and (pin := self._why_pinned(nodeid)):
+            return pin
+        if fitness is None:
+            return NOT_EXAMINED
+        return fitness.problem or self._doubts.get(nodeid, "")
+
+    def lacks_runner(self, nodeid: NodeId) -> bool:
+        """Return whether the node's obstacle is that no connected runner has reported."""
+        return not self.ban(nodeid) and nodeid not in self._sightings.reports
+
+    def is_undecided(self, nodeid: NodeId) -> bool:
+        """Return whether the node's only obstacle is that its runner has yet to examine the service."""
+        report = self._sightings.reports.get(nodeid)
+        if report is None or report.is_too_old or report.leaving or report.instance in self._sightings.ended:
+            return False
+        return not self.ban(nodeid) and nodeid not in self._sightings.fitness
+
+    def _find_pins(self) -> list[str]:
+        record = self._standing.record
+        if record is None:
+            return []
+        return [f"{UNGUARDED}:{unit}" for unit in record.pinned_by if not accepts_second_copy(self._definition, unit)]
+
+    def _why_pinned(self, nodeid: NodeId) -> str:
+        record = self._standing.record
+        assert record is not None, "only a record has pins"
+        if nodeid == record.pinned_to:
+            return ""
+        command = shlex.join(["totemctl", "service", "acknowledge", self._name, *self.pins])
+        return (
+            f"an unidentified container or guest may return on node {record.pinned_to}: "
+            f"do what the service's warning says, or accept a second copy with `{command}`"
+        )
+
+    # Nodes that would probably fail to resume a guest
+
+    def _find_doubts(self, able: list[NodeId]) -> dict[NodeId, str]:
+        standing = self._standing
+        source = 0
+        if standing.record is not None and (standing.is_held or not standing.is_requested):
+            source = standing.record.owner.nodeid
+        doubts = {}
+        for nodeid in able:
+            has_guest_already = standing.is_held and nodeid == source
+            if not has_guest_already and (doubt := self._doubt(nodeid, source)):
+                doubts[nodeid] = doubt
+        # A trial can be wrong, and a failed start costs a guest nothing. So a doubt never leaves it without a node.
+        if not standing.is_held and len(doubts) == len(able):
+            return {}
+        return doubts
+
+    def _doubt(self, nodeid: NodeId, source: NodeId) -> str:
+        """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""
+        fitness = self._sightings.fitness[nodeid]
+        needed = self._sightings.fitness.get(source, fitness).exposure.qemu_version
+        if not (fitness.warnings or needed):
+            return ""
+        if failed := [one for one in fitness.warnings if one.id.partition(":")[0] == UNSTARTABLE]:
+            return next((one.text for one in failed if one.id not in self._definition.acknowledged), "")
+        own = fitness.exposure.qemu_version
+        if needed and not own:
+            return "the node has not yet checked whether it could run the guest"
+        if own < needed:
+            return f"its QEMU {'.'.join(map(str, own))} is older than the guest's {'.'.join(map(str, needed))}"
+        return ""
+
+    # What speaks against a node without ruling it out
+
+    def _has_forecast(self, nodeid: NodeId) -> bool:
+        fitness = self._sightings.fitness[nodeid]
+        may_have = fitness.warnings or fitness.observation.obstacle
+        return bool(may_have and self.forecast(nodeid).obstacle)
+
+    def forecast(self, nodeid: NodeId) -> Observation:
+        """Return what speaks against a start on a node that has reported, without ruling it out."""
+        fitness = self._sightings.fitness[nodeid]
+        for warning in fitness.warnings:
+            if warning.id.partition(":")[0] in _FORECASTS and warning.id not in self._definition.acknowledged:
+                return unlikely(warning.text)
+        seen = fitness.observation
+        return unlikely(seen.obstacle if seen.is_forecast else "", seen.ability)
+
+    def observation(self, nodeid: NodeId) -> Observation:
+        """Return all that is known about the service on a node, apart from the administrator's bans."""
+        is_stray = nodeid in self._sightings.strays
+        fitness = self._sightings.fitness.get(nodeid)
+        if fitness is None:
+            return combine(present(_STRAY if is_stray else ""), UNEXAMINED)
+        seen = fitness.observation
+        is_unreported_copy = is_stray and not seen.suggests_copy
+        problem = fitness.problem or self._doubts.get(nodeid, "")
+        is_uncertain = problem == seen.veto and seen.ability is not Ability.UNABLE
+        verdict = maybe_unable(problem) if is_uncertain else unable(problem)
+        return combine(verdict, seen, present(_STRAY if is_unreported_copy else ""), self.forecast(nodeid))
