@@ -117,7 +117,7 @@ def namespace(tmp_path):
     with closing(Namespace(["/run"])) as namespace:
         run(namespace, ["mount", "-t", "overlay", "-o", f"lowerdir={tmp_path}/usr:/usr", "lab", "/usr"])
         run(namespace, ["mount", "-t", "tmpfs", "lab", "/proc"])
-        run(namespace, ["sh", "-ec", "cd /proc; mkdir self 1; touch self/mounts 1/cgroup"])
+        run(namespace, ["sh", "-ec", "cd /proc; mkdir self 1; touch self/mounts self/mountinfo 1/cgroup"])
         yield namespace
 
 

@@ -1,5 +1,6 @@
 """Looks up processes in /proc and in the cgroup hierarchy."""
 
+import errno
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -7,6 +8,68 @@ from typing import Final
 
 EXAMINED_MAX: Final = 64
 """How many processes of a cgroup are examined for a stop by a signal."""
+
+
+class ProcessStat:
+    """The content of /proc/PID/stat. A number is 0 if the kernel hides it, or an emulator leaves it out."""
+
+    def __init__(self, content: bytes) -> None:
+        # The name is in parentheses, and may itself contain any character.
+        head, _, tail = content.rpartition(b")")
+        self.name = head.partition(b"(")[2].decode(errors="replace")
+        self._fields = tail.split()
+        self.state = self._fields[0].decode()
+
+    def _number(self, field: int) -> int:
+        """Return a field by its number in proc_pid_stat(5)."""
+        index = field - 3
+        return int(self._fields[index]) if index < len(self._fields) else 0
+
+    @property
+    def parent(self) -> int:
+        return self._number(4)
+
+    @property
+    def flags(self) -> int:
+        """The kernel's PF_* bits."""
+        return self._number(9)
+
+    @property
+    def threads(self) -> int:
+        return self._number(20)
+
+    @property
+    def start_time(self) -> int:
+        """In clock ticks since the boot. It tells a process from an earlier one with the same id."""
+        return self._number(22)
+
+    @property
+    def end_of_code(self) -> int:
+        return self._number(27)
+
+    @property
+    def ignored_signals(self) -> int:
+        """A mask in which bit 0 stands for signal 1."""
+        return self._number(33)
+
+    @property
+    def arguments(self) -> range:
+        """The addresses of the command line in the process's memory."""
+        return range(self._number(48), self._number(49))
+
+    @property
+    def environment(self) -> range:
+        """The addresses of the environment in the process's memory."""
+        return range(self._number(50), self._number(51))
+
+
+def process_stat(pid: int | str, thread: int | str | None = None) -> ProcessStat:
+    """Read the status of a process, or of one of its threads. Raise OSError if it is gone or hidden."""
+    path = f"/proc/{pid}/stat" if thread is None else f"/proc/{pid}/task/{thread}/stat"
+    content = _read(path)
+    if not content:
+        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH), path)
+    return ProcessStat(content)
 
 
 def process_name(pid: int) -> str:
@@ -41,6 +104,6 @@ def is_frozen(cgroup: str) -> bool:
             return True
     for pid in sorted(cgroup_processes(cgroup))[:EXAMINED_MAX]:
         with suppress(OSError):
-            if _read(f"/proc/{pid}/stat").rpartition(b")")[2].startswith(b" T"):
+            if process_stat(pid).state == "T":
                 return True
     return False

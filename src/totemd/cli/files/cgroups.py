@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.host.mounts import each_mount
+
 PREFIX: Final = "totemd-lock-"
 
 # A killed process may be stuck in the kernel and never exit.
@@ -60,11 +62,13 @@ class Cgroup:
 def own_cgroup() -> Path | None:
     """Return the directory of this process's cgroup, or None if it is in no mounted version 2 hierarchy."""
     with suppress(OSError, ValueError):
-        own = re.search(r"^0::(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
-        for line in Path("/proc/self/mountinfo").read_text().splitlines():
-            root, mount_point = line.split()[3:5]
-            if own and " - cgroup2 " in line and Path(own[1]).is_relative_to(root) and ".." not in Path(own[1]).parts:
-                return Path(mount_point) / Path(own[1]).relative_to(root)
+        found = re.search(r"^0::(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
+        if found is None:
+            return None
+        own = Path(found[1])
+        for mount in each_mount():
+            if mount.kind == "cgroup2" and own.is_relative_to(mount.root) and ".." not in own.parts:
+                return Path(mount.path) / own.relative_to(mount.root)
     return None
 
 

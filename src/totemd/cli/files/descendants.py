@@ -11,6 +11,7 @@ from typing import Final
 
 from totemd.host.clock import clock
 from totemd.host.portability import system_call
+from totemd.host.processes import process_stat
 
 _SET_CHILD_SUBREAPER: Final = 36
 _SET_DEATH_SIGNAL: Final = 1
@@ -80,12 +81,11 @@ def find(until: float = inf) -> list[int]:
             break
         if name.isdecimal():
             # The process may have exited by now.
-            with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
-                # The program name is in parentheses and may itself contain parentheses.
-                state, parent, *rest = file.read().rpartition(b")")[2].split()
+            with suppress(OSError):
+                stat = process_stat(name)
                 # A process whose main thread has exited looks like a zombie while its other threads still run.
-                if state not in (b"Z", b"X") or int(rest[15]) > 1:
-                    children.setdefault(int(parent), []).append(int(name))
+                if stat.state not in ("Z", "X") or stat.threads > 1:
+                    children.setdefault(stat.parent, []).append(int(name))
     found, waiting = [], [os.getpid()]
     while waiting:
         below = children.get(waiting.pop(), [])

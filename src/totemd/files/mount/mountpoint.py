@@ -9,7 +9,6 @@ import ctypes
 import errno
 import fcntl
 import os
-import re
 import shutil
 import tempfile
 import time
@@ -21,6 +20,7 @@ from typing import Final
 
 from totemd.errors import MachineError, OperatorError, printable
 from totemd.files import MOUNTPOINT
+from totemd.host.mounts import each_mount
 from totemd.host.portability import set_immutable, system_call
 
 FILES: Final = "totemd-files"
@@ -52,14 +52,11 @@ def mounted_source(directory: Path) -> str | None:
 
     A hung mount does not block this call.
     """
-    wanted = os.fsencode(_resolved(directory))
+    wanted = str(_resolved(directory))
     source = None
-    for line in Path("/proc/self/mounts").read_bytes().split(b"\n")[:-1]:
-        name, mount_point = line.split(b" ")[:2]
-        if b"\\" in mount_point:
-            mount_point = re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), mount_point)
-        if mount_point == wanted:
-            source = os.fsdecode(name)
+    for mount in each_mount():
+        if mount.path == wanted:
+            source = mount.source
     return source
 
 

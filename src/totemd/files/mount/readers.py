@@ -4,7 +4,10 @@ from posixpath import dirname
 from threading import Lock
 from typing import Final
 
+from totemd.host.processes import process_stat
+
 REMEMBERED_MAX: Final = 10_000
+_UNKNOWN: Final = -1
 
 
 class SecretReaders:
@@ -12,7 +15,7 @@ class SecretReaders:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._started: dict[tuple[int, str], bytes] = {}
+        self._started: dict[tuple[int, str], int] = {}
 
     def add(self, process: int, path: str) -> None:
         """Note that a process has opened the secret at `path`."""
@@ -27,13 +30,12 @@ class SecretReaders:
     def has_read_beside(self, process: int, path: str) -> bool:
         """Return whether a process has opened a secret in the directory of `path`."""
         started = self._started.get((process, dirname(path)))
-        return started is not None and _start_time(process) in (started, b"")
+        return started is not None and _start_time(process) in (started, _UNKNOWN)
 
 
-def _start_time(process: int) -> bytes:
-    """Return what tells a process from an earlier one with its id; empty if it is hidden or gone."""
+def _start_time(process: int) -> int:
+    """Return what tells a process from an earlier one with its id; _UNKNOWN if it is hidden or gone."""
     try:
-        with open(f"/proc/{process}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[19]
-    except (OSError, IndexError):
-        return b""
+        return process_stat(process).start_time
+    except OSError:
+        return _UNKNOWN

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from pathlib import Path
 
 from totemd.client.errors import Refused
 from totemd.errors import printable
@@ -12,6 +11,7 @@ from totemd.ha.admin.settings import same_parts
 from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.status import View
+from totemd.host.processes import process_stat
 from totemd.ids import NodeId
 
 
@@ -84,7 +84,7 @@ def _lineage() -> dict[int, str]:
     pid = os.getpid()
     with suppress(OSError):
         while pid > 1 and pid not in found:
-            head, _, tail = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")
-            found[pid] = head.partition("(")[2]
-            pid = int(tail.split()[1])
+            stat = process_stat(pid)
+            found[pid] = stat.name
+            pid = stat.parent
     return found

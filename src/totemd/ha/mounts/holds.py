@@ -14,6 +14,7 @@ from typing import Final
 
 from totemd.ha import host_files
 from totemd.ha.mounts import seal, table
+from totemd.host.mounts import unescape
 
 FSTAB: Final = Path("/etc/fstab")
 QUERY_S: Final = 10.0
@@ -80,7 +81,7 @@ def _is_automatic_in_fstab(path: str) -> bool:
     """systemd may not have read the file since it was edited."""
     with suppress(FileNotFoundError):
         for fields in map(bytes.split, FSTAB.read_bytes().splitlines()):
-            if fields[1:] and not fields[0].startswith(b"#") and os.path.normpath(table.unescape(fields[1])) == path:
+            if fields[1:] and not fields[0].startswith(b"#") and os.path.normpath(unescape(fields[1])) == path:
                 options = b"".join(fields[3:4]).split(b",")
                 return b"noauto" not in options or b"x-systemd.automount" in options
     return False

@@ -16,6 +16,7 @@ from typing import Final
 
 from totemd.ha.mounts import table
 from totemd.ha.mounts.table import Mount, is_below
+from totemd.host.mounts import device_text, unescape
 from totemd.host.portability import system_call
 
 SWAPS: Final = Path("/proc/swaps")
@@ -82,7 +83,7 @@ class Stack:
         # The path may be that of another mount namespace.
         with opened(f"/dev/{loop}") as descriptor:
             device, inode = _LOOP_INFO.unpack(fcntl.ioctl(descriptor, _LOOP_GET_STATUS64, bytes(_LOOP_INFO.size)))
-        if table.device_text(device) in self.disks:
+        if device_text(device) in self.disks:
             return True
         if not is_below(path, self.paths):
             return False
@@ -127,7 +128,7 @@ class Stack:
 
     def _listed_in(self, file: Path) -> list[str]:
         with suppress(OSError):
-            paths = {table.unescape(line.split()[0]) for line in file.read_bytes().split(b"\n") if line[:1] == b"/"}
+            paths = {unescape(line.split()[0]) for line in file.read_bytes().split(b"\n") if line[:1] == b"/"}
             return sorted(path for path in paths if is_below(path, self.paths) or path in self.loops)
         return []
 

@@ -5,43 +5,9 @@ import re
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
 
-_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
-_ZFS: Final = "zfs:"
-
-
-class Mount(NamedTuple):
-    """A line of /proc/PID/mountinfo."""
-
-    id: int
-    parent: int
-    device: str
-    root: str
-    path: str
-    options: str
-    kind: str
-    source: str
-    super_options: str
-
-    @property
-    def disk(self) -> str:
-        """The number of the block device, or the ZFS dataset; empty if there is none."""
-        if self.kind == "zfs":
-            return _ZFS + self.source
-        if self.kind == "btrfs":
-            with suppress(FileNotFoundError):
-                return device_text(os.stat(self.source).st_rdev)
-        return "" if self.device.startswith("0:") else self.device
-
-
-def device_text(number: int) -> str:
-    return f"{os.major(number)}:{os.minor(number)}"
-
-
-def unescape(field: bytes) -> str:
-    """Decode a path in one of the kernel's tables."""
-    return os.fsdecode(_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), field) if b"\\" in field else field)
+from totemd.host.mounts import ZFS, each_mount
+from totemd.host.mounts import Mount as Mount
 
 
 def mount_point(name: str) -> str:
@@ -56,12 +22,7 @@ def read(pid: int | str = "self") -> list[Mount]:
 
 
 def _each(pid: int | str = "self") -> Iterator[Mount]:
-    with open(f"/proc/{pid}/mountinfo", "rb") as lines:
-        for line in lines:
-            head, _, tail = line[:-1].partition(b" - ")
-            if not tail.startswith(b"autofs "):
-                number, parent, *fields = head.split(b" ")[:6]
-                yield Mount(int(number), int(parent), *map(unescape, (*fields, *tail.split(b" ", 2))))
+    return (mount for mount in each_mount(pid) if mount.kind != "autofs")
 
 
 def is_below(path: str, directories: Collection[str]) -> bool:
@@ -94,7 +55,7 @@ def _identify(disk: str) -> str:
 
 def unchanged(known: Collection[str]) -> set[str]:
     """Return those results of `disks` that still mean the same disk, in the form of `Mount.disk`."""
-    names = (disk if disk.startswith(_ZFS) else disk.partition("/")[0] for disk in known)
+    names = (disk if disk.startswith(ZFS) else disk.partition("/")[0] for disk in known)
     return {disk for disk in names if _identify(disk) in known}
 
 
@@ -124,7 +85,7 @@ def writes(known: Collection[str]) -> int:
 
 
 def _names(known: Collection[str]) -> list[str]:
-    return [Path(f"/sys/dev/block/{disk}").resolve().name for disk in unchanged(known) if not disk.startswith(_ZFS)]
+    return [Path(f"/sys/dev/block/{disk}").resolve().name for disk in unchanged(known) if not disk.startswith(ZFS)]
 
 
 def _counter(name: str, file: str, column: int) -> int:

@@ -18,7 +18,9 @@ from typing import Final
 from totemd.ha.mounts import table
 from totemd.ha.mounts.stack import Stack, namespaces, opened, processes
 from totemd.host import netlink
+from totemd.host.mounts import unescape
 from totemd.host.portability import O_PATH, system_call
+from totemd.host.processes import process_stat
 
 _CLUSTER_CGROUP: Final = re.compile(rb"/(totemd|corosync)[a-z-]*\.service$", re.MULTILINE)
 _AT_STATX_DONT_SYNC: Final = 0x4000
@@ -55,7 +57,7 @@ def find(stack: Stack, pids: Collection[int] | None = None, *, thorough: bool = 
 def ask_to_end(pid: int) -> None:
     """Send SIGTERM, and SIGHUP if the process ignores signals as a shell does. Others may need to clean up."""
     with suppress(OSError):
-        is_shell = int(_status(pid)[30]) & _IGNORED_BY_SHELLS
+        is_shell = process_stat(pid).ignored_signals & _IGNORED_BY_SHELLS
         os.kill(pid, signal.SIGTERM)
         if is_shell:
             os.kill(pid, signal.SIGHUP)
@@ -65,12 +67,8 @@ def ask_to_end(pid: int) -> None:
 def parent(pid: int) -> int:
     """Return a process's parent, or 0 if the process has exited."""
     with suppress(OSError):
-        return int(_status(pid)[1])
+        return process_stat(pid).parent
     return 0
-
-
-def _status(task: int | str) -> list[bytes]:
-    return Path(f"/proc/{task}/stat").read_bytes().rpartition(b")")[2].split()
 
 
 class _Search:
@@ -105,7 +103,7 @@ class _Search:
         if any(self._leads_inside(f"/proc/{task}/{link}") for task in tasks for link in ("cwd", "root")):
             return True
         # A thread that waits for a dead server may hold the lock of the memory map.
-        return all(_status(f"{pid}/task/{task}")[0] != b"D" for task in tasks) and self._has_mapped(pid)
+        return all(process_stat(pid, task).state != "D" for task in tasks) and self._has_mapped(pid)
 
     def uses_obscurely(self, pid: int) -> bool:
         # A thread can have descriptors of its own, and can outlive the main thread.
@@ -146,7 +144,7 @@ class _Search:
                 if b"/" in line:
                     _, _, _, device, _, path = line[:-1].split(None, 5)
                     major, minor = device.split(b":")
-                    if self._covers(f"{int(major, 16)}:{int(minor, 16)}", table.unescape(path)):
+                    if self._covers(f"{int(major, 16)}:{int(minor, 16)}", unescape(path)):
                         return True
         return False
 

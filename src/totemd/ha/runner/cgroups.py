@@ -11,18 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.runner.units import template_of
-from totemd.host.processes import cgroup_processes
+from totemd.host.processes import cgroup_processes, process_stat
 from totemd.host.shortage.failures import lacking
 
 KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
 _EXEC_WAIT_S: Final = 0.001
-
-# Indexes into the result of `_stat`.
-_FLAGS: Final = 6
-_END_OF_CODE: Final = 24
-_START_OF_ENVIRONMENT: Final = 47
-_END_OF_ENVIRONMENT: Final = 48
 
 _PF_FORKNOEXEC: Final = 0x40
 
@@ -171,7 +165,7 @@ def _is_stop_command(pid: int) -> bool | None:
 def _is_prepared_by_systemd(pid: int) -> bool:
     """Return whether a process is between systemd's fork and the exec of a unit's command."""
     # The flag comes first, because the process may exec systemd-executor between the two reads.
-    is_fork = bool(int(_stat(pid)[_FLAGS]) & _PF_FORKNOEXEC)
+    is_fork = bool(process_stat(pid).flags & _PF_FORKNOEXEC)
     program = _program(pid)
     systemd = _program(1)
     return program == f"{systemd}-executor" or (is_fork and program == systemd)
@@ -179,9 +173,9 @@ def _is_prepared_by_systemd(pid: int) -> bool:
 
 def _was_in_exec(pid: int) -> bool:
     """Return whether an exec explains why a process's environment has just read as empty."""
-    fields = _stat(pid)
+    stat = process_stat(pid)
     # The kernel sets the end of the code only after it has written the environment.
-    return not int(fields[_END_OF_CODE]) or fields[_START_OF_ENVIRONMENT] != fields[_END_OF_ENVIRONMENT]
+    return not stat.end_of_code or stat.environment.start != stat.environment.stop
 
 
 def _has_service_result(pid: int) -> bool | None:
@@ -196,15 +190,10 @@ def _program(pid: int) -> str:
     return os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)")
 
 
-def _stat(pid: int) -> list[bytes]:
-    """Return the fields of /proc/PID/stat that follow the name."""
-    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-
-
 def start_time(pid: int) -> int:
     """Return when a live process started, which tells it from a later one with its pid; 0 if it has exited."""
     try:
-        fields = _stat(pid)
+        stat = process_stat(pid)
     except (FileNotFoundError, ProcessLookupError):
         return 0
-    return 0 if fields[0] == b"Z" else int(fields[19])
+    return 0 if stat.state == "Z" else stat.start_time

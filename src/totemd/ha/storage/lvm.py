@@ -12,6 +12,7 @@ from totemd.ha import programs
 from totemd.ha.core.model.observation import Observation, present
 from totemd.ha.definitions import Unsafe, require_service
 from totemd.ha.storage.drbd.layout import backing_disks
+from totemd.host.mounts import each_mount
 
 BLOCK: Final = Path("/sys/block")
 QUERY_S: Final = 20.0
@@ -54,9 +55,10 @@ def _refuse_system_group(group: str) -> None:
     devices = list(active_volumes(group))
     for device in devices:
         devices.extend(holder.name for holder in (BLOCK / device).glob("holders/*"))
-    mounts, swaps = (Path("/proc", name).read_text(errors="replace").split("\n")[:-1] for name in ("mounts", "swaps"))
-    uses = [(source, path) for source, path, *_ in (line.split(" ") for line in mounts) if path in _SYSTEM]
-    for source, use in (*uses, *((line.split()[0], "swap") for line in swaps[1:])):
+    uses = [(mount.source, mount.path) for mount in each_mount() if mount.path in _SYSTEM]
+    swaps = Path("/proc/swaps").read_text(errors="replace").split("\n")[1:-1]
+    uses += [(line.split()[0], "swap") for line in swaps]
+    for source, use in uses:
         if Path(source).resolve().name in devices:
             raise Unsafe(f"the volume group {group} holds this host's {use}: use a group of its own on the shared disk")
 

@@ -5,14 +5,10 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
 
 from totemd.errors import OperatorError
+from totemd.host.processes import process_stat
 from totemd.presentation.terminal.command import CommandError
-
-# Counted from the first field after the program name.
-_ARGUMENTS_AT: Final = 45
-"""The index of the field in /proc/self/stat that holds the memory address of the command line (arg_start)."""
 
 
 def read_secret(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
@@ -53,13 +49,12 @@ def hide_argument(secret: str) -> None:
     """
     word = os.fsencode(secret)
     try:
-        with open("/proc/self/stat", "rb") as stat:
-            begin, end = map(int, stat.read().rpartition(b")")[2].split()[_ARGUMENTS_AT : _ARGUMENTS_AT + 2])
+        addresses = process_stat("self").arguments
         with open("/proc/self/mem", "r+b", buffering=0) as memory:
-            memory.seek(begin)
-            at = memory.read(end - begin).find(word)
+            memory.seek(addresses.start)
+            at = memory.read(len(addresses)).find(word)
             if word and at >= 0:
-                memory.seek(begin + at)
+                memory.seek(addresses.start + at)
                 memory.write(b"*" * len(word))
     except (OSError, ValueError):
         # /proc is missing or access is denied, so the argument stays visible.

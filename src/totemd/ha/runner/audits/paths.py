@@ -2,8 +2,9 @@
 
 import os
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
+
+from totemd.host.mounts import each_mount
 
 _MAY_HANG: Final = ("fuse", "nfs", "cifs", "smb", "ceph", "autofs", "gfs", "ocfs", "9p")
 _LINKS_MAX: Final = 40
@@ -11,10 +12,9 @@ _LINKS_MAX: Final = 40
 
 def remote_mounts() -> Iterator[str]:
     """Yield their mount points, each with a final slash."""
-    for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).split("\n")[:-1]:
-        _, path, kind, *_ = line.split(" ")
-        if kind.startswith(_MAY_HANG) and path != "/":
-            yield path.replace("\\040", " ") + "/"
+    for mount in each_mount():
+        if mount.kind.startswith(_MAY_HANG) and mount.path != "/":
+            yield f"{mount.path}/"
 
 
 def resolve_until(path: str, exempt: tuple[str, ...]) -> str:
