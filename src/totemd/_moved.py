@@ -1082,7 +1082,12 @@ MOVED_NAMES = {
     },
     "ha.core.node.runner": {"ha.core.node.reporter": "INVALID_REPORT_S"},
     "ha.core.lifecycle.service": {
+        "ha.core.lifecycle.contention": "WARM_UP_S",
         "ha.core.lifecycle.failback": "FAILBACK_S",
+        "ha.core.lifecycle.inheritance": "ADOPT_S",
+        "ha.core.lifecycle.leaving": "AWAIT_S DEPENDENTS_S IDLE_TENURE_S",
+        "ha.core.lifecycle.requests": "RECENT_REQUEST_S",
+        "ha.core.placing.reasons": "REASON_LENGTH_MAX",
         "ha.core.power.fencing": "TURN_S",
         "ha.core.local.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S",
     },

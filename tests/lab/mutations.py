@@ -80,6 +80,10 @@ import totemd.totem.ordering.token
 import totemd.totem.ring
 from totemd.ha.core.guests import handover
 from totemd.ha.core.guests.arrival import Arrival
+from totemd.ha.core.lifecycle import blame, promises, publishing
+from totemd.ha.core.lifecycle.context import Context
+from totemd.ha.core.lifecycle.leaving import Leaving
+from totemd.ha.core.lifecycle.operation import Operation
 from totemd.ha.core.lifecycle.service import Service
 from totemd.ha.core.node.daemon_restart import DaemonRestart
 from totemd.ha.core.node.runner import Runner
@@ -1394,7 +1398,7 @@ MUTATIONS = (
     ),
     _ownership(
         "the watchdog is fed after a failed stop (OWN-4)",
-        Service.needs_reset,
+        blame.needs_reset,
         "and overdue",
         "and False",
         "jam-alone",
@@ -1419,9 +1423,9 @@ MUTATIONS = (
     ),
     _ownership(
         "a service is released before it has stopped (OWN-6)",
-        Service._operate,
-        "self._begin_stop(stop)\n    elif",
-        "self._begin_stop(stop); self.ownership.release('', now)\n    elif",
+        Operation.step,
+        "context.begin_stop(stop)\n    elif",
+        "context.begin_stop(stop); context.ownership.release('', context.timer.now)\n    elif",
         "blocked",
     ),
     _ownership(
@@ -1457,7 +1461,7 @@ MUTATIONS = (
         "no receiver is left",
     ),
     _ownership("a blocked service is taken over (OWN-6)", Terms.allows_takeover, "FOLLOWING)", "MANUAL)", "blocked"),
-    _ownership("a new runner lifts a block (OWN-6)", Service._is_blocked, "was_blocked and", "False and", "blocked"),
+    _ownership("a new runner lifts a block (OWN-6)", Context.is_blocked, "was_blocked and", "False and", "blocked"),
     _ownership(
         "shorter terms wait for their acknowledgement (OWN-7)",
         Ownership.hold,
@@ -1474,7 +1478,7 @@ MUTATIONS = (
     ),
     _ownership(
         "an owner ignores that quorum can overlap (OWN-8)",
-        Service._terms,
+        promises.terms,
         "situation.lease.overlap",
         "False",
         "manual",
@@ -1489,14 +1493,14 @@ MUTATIONS = (
     ),
     _ownership(
         "an owner without a store gives up a running service (OWN-10)",
-        Service._end_idle_tenure,
+        Leaving.end_idle_tenure,
         "is_idle and ",
         "",
         "storeless",
     ),
     _ownership(
         "an owner without a store keeps a dead service (OWN-10)",
-        Service._signal,
+        publishing.signal,
         "if ended else",
         "if False else",
         "storeless",
@@ -1511,21 +1515,21 @@ MUTATIONS = (
     ),
     _ownership(
         "a first start does not wait for a slow runner (OWN-12)",
-        Service._is_stopped_elsewhere,
-        "self._examination.complete and ",
+        Context.is_stopped_elsewhere,
+        "self.examination.complete and ",
         "",
         "slow-runner",
     ),
     _ownership(
         "a start does not wait for a stray copy (OWN-12)",
-        Service._is_stopped_elsewhere,
-        " and not self.placement.strays",
+        Context.is_stopped_elsewhere,
+        " and not self.placement.sightings.strays",
         "",
         "slow-runner",
     ),
     _ownership(
         "a node that cannot tell counts as having no copy (OWN-33)",
-        Service._is_stopped_elsewhere,
+        Context.is_stopped_elsewhere,
         " and not is_in_doubt",
         "",
         "unseen-copy",
@@ -1556,7 +1560,7 @@ MUTATIONS = (
     ),
     _ownership(
         "a planned restart keeps the short terms (OWN-13)",
-        Service._terms,
+        promises.terms,
         "situation.grace_s",
         "0",
         "daemon-restart",
@@ -1625,7 +1629,7 @@ MUTATIONS = (
     ),
     _ownership(
         "the reset precedes the blame (OWN-30)",
-        Service.needs_reset,
+        blame.needs_reset,
         " and is_accounted_for",
         "",
         "costly",

@@ -9,7 +9,9 @@ from markers import slow
 from totemd.documents import encode
 from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.lifecycle.failback import FAILBACK_S, PROVEN_S
-from totemd.ha.core.lifecycle.service import ADOPT_S, IDLE_TENURE_S, Service
+from totemd.ha.core.lifecycle.inheritance import ADOPT_S
+from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
+from totemd.ha.core.lifecycle.service import Service
 from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
 from totemd.ha.core.model.observation import (

@@ -9,7 +9,7 @@ from test_ha_plan import Crowd
 
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
-from totemd.ha.core.lifecycle.service import IDLE_TENURE_S
+from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
 from totemd.ha.core.local.following import FollowedCheck
 from totemd.ha.core.model.definitions import Definition, Policy, Resources, Supervision
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, POLICY

@@ -8,8 +8,8 @@ import pytest
 from test_ha_decisions import RunnerWorld, running
 
 from totemd.documents import encode
+from totemd.ha.core.lifecycle.contention import WARM_UP_S
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
-from totemd.ha.core.lifecycle.service import WARM_UP_S
 from totemd.ha.core.model.definitions import Policy, Resources
 from totemd.ha.core.model.paths import POLICY
 from totemd.ha.core.placing.turns import PATIENCE_S

@@ -13,7 +13,7 @@ from totemd.diagnosis.health import service_checks
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.requests import successor
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
-from totemd.ha.core.lifecycle.service import IDLE_TENURE_S
+from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
 from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S
 from totemd.ha.core.model.observation import (
     CLEAR,

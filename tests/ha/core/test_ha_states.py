@@ -11,7 +11,7 @@ from test_ha_decisions import RunnerWorld, running
 
 from totemd.documents import encode
 from totemd.ha.core.lifecycle.failback import FAILBACK_S, PROVEN_S
-from totemd.ha.core.lifecycle.service import AWAIT_S
+from totemd.ha.core.lifecycle.leaving import AWAIT_S
 from totemd.ha.core.model.definitions import Policy, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.core.model.reports import Caveat

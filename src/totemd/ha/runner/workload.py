@@ -8,7 +8,6 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.lifecycle.service import REASON_LENGTH_MAX
 from totemd.ha.core.local.check_times import Standbys, StartHistory
 from totemd.ha.core.local.stalls import Partner
 from totemd.ha.core.model.definitions import Definition
@@ -27,6 +26,7 @@ from totemd.ha.core.model.observation import (
 from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.model.warning_kinds import PORT_TAKEN
+from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose
 from totemd.ha.host_files import update
 from totemd.ha.runner import checks, escapes

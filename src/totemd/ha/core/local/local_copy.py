@@ -14,7 +14,7 @@ SLOW_START_S: Final = 1.0
 
 
 class LocalCopy:
-    """What this host has of a service. It makes each transition and notes it in the history; `Service` decides when."""
+    """What this host has of a service. It makes each transition and notes it in the history. Others decide when."""
 
     def __init__(self, host: Host, name: str, definition: Definition, timer: Timer) -> None:
         self._host = host
@@ -34,7 +34,10 @@ class LocalCopy:
         """Whether this runner has started these units and addresses, and has kept the service since."""
         self.has_come_up = False
         """Whether the last start has succeeded."""
+        self.is_stop_forced = False
+        """Whether the present stop is due to lost quorum or a shutdown, so that the host was being lost anyway."""
         self._last_stop_reason = ""
+        """Why the service last stopped during its present stay on this node."""
 
     @property
     def stop_reason(self) -> str:
@@ -121,6 +124,13 @@ class LocalCopy:
         self._last_stop_reason = stop.reason
         self.workload.stop(stop.purpose)
         return True
+
+    def note_pressure(self, *, is_forced: bool) -> None:
+        """Update `is_stop_forced`. Once it is set, it lasts for as long as the stop does, or its failure."""
+        if self.state is State.STOPPING:
+            self.is_stop_forced |= is_forced
+        elif self.state is not State.BLOCKED:
+            self.is_stop_forced = False
 
     def begin_migration(self, reason: str, target: NodeId) -> None:
         """Copy the guests' memory to `target`, and then stop."""

@@ -6,7 +6,7 @@ from totemd.ha.core.local.migration_queue import MigrationQueue
 from totemd.ha.core.local.starts import StartQueue
 from totemd.ha.core.placing.plan import Destination
 from totemd.ha.core.placing.turns import ColdStart, Turns
-from totemd.ha.core.ports import Host, Stop
+from totemd.ha.core.ports import Host, Purpose, Stop
 from totemd.ids import NodeId
 from totemd.ownership.rules import Contender, LeaseState
 from totemd.record import record
@@ -59,3 +59,8 @@ class Situation:
     """The nodes that reboot or power off. Their systemd refuses to start a unit."""
     is_ending: bool = False
     """Whether all nodes stop their services."""
+
+    @property
+    def is_shutting_down(self) -> bool:
+        """Whether the runner leaves because its node is going down."""
+        return self.leaving is not None and self.leaving.purpose is Purpose.SHUTDOWN

@@ -15,10 +15,10 @@ from totemd.client._files import files_at
 from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
-from totemd.ha.core.lifecycle.service import REASON_LENGTH_MAX
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.warning_kinds import DIVERTED, PAUSED_GUEST, UNSTARTABLE
+from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
