@@ -42,7 +42,8 @@ class Hardware:
 
     def __init__(self, name: str, holder: Namespace, directory: Path) -> None:
         self._holder, self._file, self.root = holder, str(directory / "image"), directory / "mounted"
-        self._outside = f"/proc/{holder.pid}/root{self.root}"
+        self.outside = Path(f"/proc/{holder.pid}/root{self.root}")
+        """`root` as this process sees it."""
         self.cgroups = {controller: find_controller(controller)[1] / name for controller in _CONTROLLERS}
 
     def install(self, image: Image) -> None:
@@ -53,7 +54,7 @@ class Hardware:
             cgroup.mkdir()
         run(self._holder, ["mkfs.ext4", "-q", "-E", "lazy_itable_init=0", self._file, "2G"])
         self._mount()
-        os.mkdir(f"{self._outside}/upper")
+        (self.outside / "upper").mkdir()
         run(self._holder, ["cp", "-an", "--parents", *_software(image), f"{self.root}/upper"], timeout_s=60)
 
     def _mount(self) -> None:
@@ -72,7 +73,7 @@ class Hardware:
     def cut_power(self) -> None:
         """Lose all that was not flushed. The disk takes no writes until `remount`."""
         with ExitStack() as stack:
-            stack.callback(os.close, descriptor := os.open(self._outside, os.O_RDONLY))
+            stack.callback(os.close, descriptor := os.open(self.outside, os.O_RDONLY))
             fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, _WITHOUT_LOG_FLUSH)
 
     def protect(self, directories: Sequence[str], *, is_protected: bool = True) -> None:
@@ -104,7 +105,7 @@ class Hardware:
     @contextmanager
     def slow_disk(self, iops: int, mib_per_s: int) -> Iterator[None]:
         """Limit reads, and separately the writes that a process waits for."""
-        number = os.stat(self._outside).st_dev
+        number = os.stat(self.outside).st_dev
         device = f"{os.major(number)}:{os.minor(number)}"
         with ExitStack() as stack:
             for direction in ("read", "write"):

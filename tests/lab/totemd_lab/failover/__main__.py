@@ -9,6 +9,9 @@ With --host-tools, totemd comes from its package. docker, libvirt, apt, needrest
 and resource agents get a wrong parameter or lack a program. Even seeds have watchdogs, and odd seeds switched outlets.
 With --migration, a guest moves live, and each move meets a fault or a command in one of its phases. Such a round
 goes on after a violation that has left the guest running.
+With --latent, hosts get one or two faults that may show only at the next failover. What status, health and a dry run
+predict is compared with what a client gets after a power cut, a drain or a move, and all must be normal a minute after
+the faults have ended. Definitions also change during slow starts and stops.
 """
 
 import argparse
@@ -32,6 +35,8 @@ from totemd_lab.failover.host_tools.disk import build_disk
 from totemd_lab.failover.host_tools.judge import Tally
 from totemd_lab.failover.host_tools.steps import STEPS as TOOL_STEPS
 from totemd_lab.failover.host_tools.workloads import WORKLOADS, installers
+from totemd_lab.failover.latent import judge as latent_judge
+from totemd_lab.failover.latent import rounds as latent_rounds
 from totemd_lab.failover.management import rounds as management_rounds
 from totemd_lab.failover.management.steps import STEPS as MANAGEMENT_STEPS
 from totemd_lab.failover.migration import rounds as migration_rounds
@@ -54,10 +59,15 @@ def _parse() -> argparse.Namespace:
     modes = f"with --disk: {', '.join(DISK_STEPS)}; with --management: {', '.join(MANAGEMENT_STEPS)}"
     tools = f"let the hosts' own tools act on all workloads, or on some of: {', '.join(WORKLOADS)}"
     parser.add_argument("--host-tools", nargs="*", choices=WORKLOADS, metavar="NAME", help=tools)
-    events = [*STEPS, f"{shortages}; {modes}; with --host-tools: {', '.join(TOOL_STEPS)}"]
+    modes += f"; with --host-tools: {', '.join(TOOL_STEPS)}; with --latent: {', '.join(latent_rounds.EVENTS)}"
+    events = [*STEPS, f"{shortages}; {modes}"]
     for flag, names, shown in (
         ("--shape", [*SHAPES], [*SHAPES]),
-        ("--event", [*STEPS, *pressure.EVENTS, *DISK_STEPS, *MANAGEMENT_STEPS, *TOOL_STEPS], events),
+        (
+            "--event",
+            [*STEPS, *pressure.EVENTS, *DISK_STEPS, *MANAGEMENT_STEPS, *TOOL_STEPS, *latent_rounds.EVENTS],
+            events,
+        ),
         ("--disk", [*SERVERS], [*SERVERS]),
     ):
         parser.add_argument(flag, nargs="+", choices=names, default=(), metavar="NAME", help=f"use: {', '.join(shown)}")
@@ -70,11 +80,15 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--users", nargs="*", choices=USERS, metavar="NAME", help=users)
     parser.add_argument("--stop-seconds", type=float, metavar="S", help="with --disk, how long a planned stop takes")
     parser.add_argument("--migration", nargs="*", metavar="CASE", help=migration_rounds.HELP)
+    parser.add_argument("--latent", nargs="*", metavar="FAULT", help=latent_rounds.HELP)
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("needs root")
     if arguments.migration is not None:
         _check_migration(parser, arguments)
+        return arguments
+    if arguments.latent is not None:
+        _check_latent(parser, arguments)
         return arguments
     suited = MANAGEMENT_STEPS if arguments.management else DISK_STEPS if arguments.disk else [*STEPS, *pressure.EVENTS]
     with_tools = arguments.host_tools is not None
@@ -103,9 +117,25 @@ def _parse() -> argparse.Namespace:
     return arguments
 
 
+def _given(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> set[str]:
+    return {name for name, value in vars(arguments).items() if value != parser.get_default(name)}
+
+
+def _check_latent(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> None:
+    if _given(parser, arguments) - {"latent", "event", "seconds", "seed", "release", "repeat"}:
+        parser.error("--latent takes only --event, --seconds, --seed, --release and --repeat")
+    if unsuited := set(arguments.event) - set(latent_rounds.EVENTS):
+        parser.error(f"not possible in this kind of round, see --help: {', '.join(sorted(unsuited))}")
+    try:
+        drawn = latent_rounds.draw(arguments.seed, arguments.latent, arguments.event)
+    except ValueError as error:
+        parser.error(str(error))
+    if (drawn.needs_disks or not (arguments.latent or arguments.event)) and not can_limit():
+        parser.error(f"faults of disks need {REQUIREMENTS}")
+
+
 def _check_migration(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> None:
-    given = {name for name, value in vars(arguments).items() if value != parser.get_default(name)}
-    if given - {"migration", "seconds", "seed", "release", "repeat"}:
+    if _given(parser, arguments) - {"migration", "seconds", "seed", "release", "repeat"}:
         parser.error("--migration takes only --seconds, --seed, --release and --repeat")
     for pattern in arguments.migration:
         if not migration_rounds.select(pattern):
@@ -117,6 +147,13 @@ def _play_migration(
 ) -> int:
     drawn = migration_rounds.draw(seed, arguments.migration * arguments.repeat)
     return migration_rounds.play(drawn, image, coverage, deadline)
+
+
+def _play_latent(
+    arguments: argparse.Namespace, image: Image, tally: latent_judge.Tally, seed: int, deadline: float
+) -> int:
+    drawn = latent_rounds.draw(seed, arguments.latent, arguments.event * arguments.repeat)
+    return latent_rounds.play(drawn, image, tally, deadline)
 
 
 def _play_with_tools(arguments: argparse.Namespace, disk: Path, tally: Tally, seed: int, deadline: float) -> int:
@@ -148,6 +185,9 @@ def main() -> int:
         if arguments.migration is not None:
             figures = migration_rounds.Coverage()
             play = partial(_play_migration, arguments, snapshot(stack, arguments.release), figures)
+        elif arguments.latent is not None:
+            figures = latent_judge.Tally()
+            play = partial(_play_latent, arguments, snapshot(stack, arguments.release), figures)
         elif arguments.host_tools is None:
             figures = pressure.Figures()
             play = partial(_play, arguments, snapshot(stack, arguments.release), figures)

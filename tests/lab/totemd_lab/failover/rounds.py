@@ -61,11 +61,14 @@ def draw(
 
 @contextmanager
 def judged(
-    image: Image, managers: Sequence[str] = (*MANAGERS, MANAGERS[0]), evidence: Path | None = None
+    image: Image,
+    managers: Sequence[str] = (*MANAGERS, MANAGERS[0]),
+    evidence: Path | None = None,
+    servers: type[DebianServers] = DebianServers,
 ) -> Iterator[Judge]:
     """Boot a cluster with a judge. After a failure, save the hosts' journals and the unit files in `evidence`."""
     with ExitStack() as stack:
-        judge = Judge(stack, DebianServers(stack, image, managers))
+        judge = Judge(stack, servers(stack, image, managers))
         try:
             yield judge
         except Exception:

@@ -48,6 +48,10 @@ Kind = Literal[
     "receiver left",
     "not live",
     "broken connection",
+    "false ok",
+    "false alarm",
+    "no recovery",
+    "endless wait",
 ]
 
 PATIENCE_S = 30.0

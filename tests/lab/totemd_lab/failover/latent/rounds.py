@@ -1,0 +1,107 @@
+"""A round with latent faults: one cluster with three services, and the few episodes that a seed draws."""
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from math import inf
+from pathlib import Path
+from random import Random
+
+from totemd_lab.booted import NAMES, Image
+from totemd_lab.failover.graphs import Service
+from totemd_lab.failover.latent import changes, faults
+from totemd_lab.failover.latent.judge import PredictionJudge, Tally
+from totemd_lab.failover.latent.site import SERVICE_GIB, Site, server
+from totemd_lab.failover.latent.steps import LATECOMER, STEPS, Episode
+from totemd_lab.failover.rounds import judged
+from totemd_lab.judges.services import Violation
+
+EVENTS = [*STEPS, *changes.EVENTS]
+HELP = (
+    "compare predictions with outcomes under all latent faults, or under these: KIND[@PLACE][+KIND[@PLACE]], "
+    f"with the kinds {', '.join(faults.KINDS)}, and the places {', '.join(faults.PLACES)}"
+)
+
+_FAULTS_IN_A_ROUND = 3
+_USUAL_EVENTS = ("power-cut", "power-cut", "power-cut", "drain", "drain", "move", "add", "standby-power-cut")
+_CHECKS = ("", "--check tcp://127.0.0.1:{port}", "--check tcp://{ip}:{port}")
+
+
+@dataclass(frozen=True)
+class Round:
+    seed: int
+    services: list[Service]
+    episodes: list[tuple[str, str]]
+    """The faults and the event of each. A change of definitions has no fault."""
+
+    @property
+    def needs_disks(self) -> bool:
+        return any(kind.part == "disk" for name, _ in self.episodes for kind, _ in faults.parse(name))
+
+
+def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> Round:
+    """Draw a round. `chosen` faults and `events` replace what the seed would choose. Raises ValueError.
+
+    Three successive seeds share all kinds of fault, and ten all changes of definitions.
+    """
+    random = Random(seed)
+    # The first two share a host, so that one failure moves both.
+    home = random.choice(NAMES)
+    services = []
+    for number in range(3):
+        preference = f"--prefer {home}" if number < 2 else ""
+        services.append(server(number, f"--memory {SERVICE_GIB}G {preference} {_CHECKS[(seed + number) % 3]}"))
+    steps = [event for event in events if event in STEPS]
+    redefinitions = [event for event in events if event not in STEPS]
+    if not (chosen or events):
+        redefinitions = [Random(seed // 10).sample(changes.EVENTS, len(changes.EVENTS))[seed % len(changes.EVENTS)]]
+    if not chosen and (steps or not events):
+        chosen = _draw_kinds(seed, random)
+    episodes = []
+    for name in chosen:
+        for event in steps or [random.choice(_USUAL_EVENTS)]:
+            episodes.append((faults.draw(random, name), event))
+    return Round(seed, services, episodes + [("", event) for event in redefinitions])
+
+
+def _draw_kinds(seed: int, random: Random) -> list[str]:
+    kinds = [*faults.KINDS]
+    shares = len(kinds) // _FAULTS_IN_A_ROUND
+    names = []
+    for kind in Random(seed // shares).sample(kinds, len(kinds))[seed % shares :: shares]:
+        names.append(random.choice((kind, f"{kind}+{random.choice(kinds)}")))
+    return names
+
+
+def play(drawn: Round, image: Image, tally: Tally, deadline: float = inf, evidence: Path | None = None) -> int:
+    """Play a round, and return the number of its episodes that began before `deadline`. Raises Violation."""
+    print(f"[{time.monotonic():.1f}] seed {drawn.seed}: {drawn.episodes}", flush=True)
+    for service in drawn.services:
+        print(f"  {service.add_command}", flush=True)
+    image = replace(image, own_hardware=drawn.needs_disks)
+    with judged(image, ["networkd"] * len(NAMES), evidence, Site) as safety:
+        judge = PredictionJudge(safety, tally)
+        for service in (*drawn.services, LATECOMER):
+            judge.site.install_program(service)
+        judge.site.install_units(LATECOMER.files | changes.UNITS)
+        safety.add(drawn.services)
+        try:
+            judge.await_normal()
+            for index, (fault_name, event) in enumerate(drawn.episodes):
+                if time.monotonic() > deadline:
+                    return index
+                _play_episode(judge, drawn, index, fault_name, event)
+        except Violation as violation:
+            tally.violations[violation.kind] += 1
+            raise
+    return len(drawn.episodes)
+
+
+def _play_episode(judge: PredictionJudge, drawn: Round, index: int, fault_name: str, event: str) -> None:
+    random = Random(f"{drawn.seed}/{index}")
+    judge.tally.events[event] += 1
+    if event in STEPS:
+        judge.tally.faults.update(word.partition("@")[0] for word in fault_name.split("+"))
+        Episode(judge, drawn.services[index % len(drawn.services)], random).play(fault_name, event)
+    else:
+        changes.Redefinition(judge, random).play(event)
