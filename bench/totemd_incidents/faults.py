@@ -15,7 +15,7 @@ from totemd_incidents.plan import Incident
 from totemd_incidents.stage import HOST_FAULTS, Stage, require
 from totemd_lab import proc
 from totemd_lab.configuration import write_key
-from totemd_lab.faults import Filter, address_stolen, impaired, in_switch, port_rejected, silenced
+from totemd_lab.faults import Filter, address_stolen, impaired, in_switch, kill_without_notice, port_rejected, silenced
 from totemd_lab.namespaces import TotemdNode
 from totemd_lab.namespaces.managed import KEYFILE
 from totemd_lab.network.relay import Impairment
@@ -82,6 +82,8 @@ def _daemon(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
     match incident.kind:
         case "crash":
             node.kill()
+        case "silent_crash":
+            kill_without_notice(node)
         case "power_off" | "reboot":
             if incident.kind == "reboot":
                 _shut_down(stage, node)

@@ -45,6 +45,7 @@ KINDS: Final = {
     "reject": Kind("a firewall on node {nodes} rejects the ring's port"),
     "one_way": Kind("packets are dropped in one direction between nodes {nodes}"),
     "crash": Kind("the daemon of node {nodes} is killed"),
+    "silent_crash": Kind("the daemon of node {nodes} is killed together with its crash notifier"),
     "power_off": Kind("node {nodes} loses power"),
     "freeze": Kind("the daemon of node {nodes} is suspended"),
     "overload": Kind("the daemon of node {nodes} runs for 300 ms, then stalls for {value} ms", values=range(800, 3001)),

@@ -25,6 +25,7 @@ ACCEPTED: Final = {
     "reject": {"firewall"},
     "one_way": {"cut"},
     "crash": {"crash"},
+    "silent_crash": {"crash"},
     # A host without power cannot be told from one without network: "silence" covers both.
     "power_off": {"silence"},
     "freeze": {"hang"},

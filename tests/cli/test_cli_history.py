@@ -37,7 +37,7 @@ def test_a_line_for_each_event(daemon, capsys):
 
 def test_filters_are_passed_to_the_daemon(daemon, capsys):
     assert run(daemon, "--json", "--node", "n2", "--node", "17", "--kind", "started", "--since", "2001-01-01") == 0
-    assert json.loads(capsys.readouterr().out) == {"events": EVENTS}
+    assert json.loads(capsys.readouterr().out) == {"events": EVENTS, "revisions": []}
     (asked,) = [given for do, given in daemon.seen if do == "history"]
     assert (asked["nodes"], asked["kinds"], asked["limit"]) == ("2,17", "started", 100)
     assert asked["since"] == time.mktime((2001, 1, 1, 0, 0, 0, 0, 0, -1))
@@ -64,3 +64,17 @@ def test_follow_prints_new_events(daemon, capsys):
 def test_help_names_all_kinds():
     text = ctl.build_parser()._subparsers._group_actions[0].choices["history"].format_help()
     assert [kind for kind in EventKind if kind.value not in text] == []
+
+
+def test_a_guess_is_followed_by_what_is_known_now(daemon, capsys):
+    def event(node, number, kind, **details):
+        return {**EVENTS[1], "node": node, "number": number, "kind": kind, "nodes": [3], "details": details}
+
+    left = event(1, 7, "membership", left={"machine_silent": [3]})
+    events = [left, event(3, 2, "crashed"), event(1, 8, "membership", joined=[3])]
+    daemon.on("history", {"events": events})
+    assert run(daemon, "--json") == 0
+    (revision,) = json.loads(capsys.readouterr().out)["revisions"]
+    assert [revision[key] for key in ("node", "number", "nodeid", "code")] == [1, 7, 3, "back.crash"]
+    assert run(daemon) == 0
+    assert [line.startswith(" ") for line in capsys.readouterr().out.splitlines()] == [False, True, False, False]

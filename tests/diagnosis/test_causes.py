@@ -1,15 +1,18 @@
 """Path probes and the rules that read them, on simulated nodes. bench/incidents.py does the same on real ones."""
 
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
 from markers import slow
 from totemd.client.records import HistoryEvent, PathEvidence, decode_link_matrix
 from totemd.diagnosis.explanation import explain
+from totemd.diagnosis.hindsight import revisions
 from totemd.node.links import reachability
 from totemd.node.paths.prober import REPLIES_PER_S
 from totemd.node.paths.sightings import Anomaly
+from totemd.web.incidents import group_by_incident
 from totemd.wire.echo import Echo
 from totemd.wire.packets import HoldCancel, PacketType, encode_echo, encode_hold_cancel
 from worlds.node_world import World, lose
@@ -216,6 +219,10 @@ DEAF = {"unicast": False, "sends_steadily": True, "heard_ago_s": 0.2}
         ("firewall", {"unicast": False, "side_port": True, "host": True, "port_closed": True}),
         ("crash", {"unicast": False, "side_port": False, "host": True, "port_closed": True}),
         ("hang", {"unicast": False, "host": True}),
+        ("crash", {"unicast": False, "answers_tcp": True, "port_closed": True}),
+        ("daemon_silent", {"unicast": False, "answers_tcp": True}),
+        ("daemon_silent", {"host": True}),
+        ("silence", {"unicast": False, "host": False}),
         ("overload", {"stall_ms": 2000, "unicast": True, "round_trip_ms": 900.0}),
         ("delay", {"unicast": True, "round_trip_ms": 900.0}),
         ("unknown", {"unicast": True, "full_size": True, "heard_ago_s": 0.2}),
@@ -261,3 +268,38 @@ def test_a_host_that_rate_limits_icmp_is_not_taken_for_down():
     for now, host in ((9.0, None), (12.0, None), (15.0, False)):
         peer.host_probes.append(now)
         assert peer.evidence(now, is_member=False)["host"] is host
+
+
+@pytest.mark.parametrize("departure", ["silent", "machine_silent", "no_daemon", "unresponsive", "crashed"])
+def test_no_guess_outlasts_the_evidence_about_the_host(without_node_3, departure):
+    status, nodes = without_node_3
+    left = HistoryEvent(1, 9, 50.0, "membership", (3,), "", {"left": {departure: [3]}})
+    up = [{"host": True}, {"host": True, "port_closed": True}, {"answers_tcp": True}]
+    for unicast, evidence in product((None, False), (*up, {"host": False})):
+        now = replace(status, paths=(PathEvidence(3, departure, 20.0, unicast=unicast, **evidence),))
+        (found,) = explain(now, nodes, (left,), 60.0)
+        assert ((found.root_cause or found.cause) == "silence") == (evidence not in up)
+        if departure.endswith("silent"):
+            (incident,) = group_by_incident((left,), nodes, revisions(now, nodes, (left,)))
+            assert incident.now_known == (found.sentence,) * (evidence in up)
+
+
+def test_a_closed_port_stays_known_between_the_rare_replies_of_its_host():
+    peer = Probing().lives[1].node.paths.peer(3)
+
+    def probe(now, *, icmp=(), tcp=True):
+        peer.host_probes.append(now)
+        for port_closed in icmp:
+            peer.host_answered(now, port_closed=port_closed)
+        if tcp:
+            peer.answered_tcp(now)
+        return peer.evidence(now, is_member=False)["port_closed"]
+
+    assert not probe(100.0)
+    assert peer.needs_host_probe(100.5, 3.0)
+    assert probe(100.5, icmp=(True, False))
+    assert not peer.needs_host_probe(101.0, 3.0)
+    assert all(probe(now) for now in range(103, 130, 3))
+    # A daemon has started, and hangs.
+    assert not any(probe(now, icmp=(False,) * (now == 130)) for now in range(130, 160, 3))
+    assert [probe(now, icmp=(True,) * (now == 160), tcp=False) for now in range(160, 172, 3)] == [True] * 3 + [False]

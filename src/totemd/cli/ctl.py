@@ -398,6 +398,10 @@ def _add_history(commands: Commands) -> None:
         """\
 Each timestamp comes from the clock of the node named after it; clocks may differ.
 
+When a node falls silent, its event has only a guess at the reason. If more is
+known by now, a line "now known" follows, for a present absence and for each
+node's last return. --json has these in "revisions".
+
 Event kinds:
   membership                  nodes joined or left, and how they left
   quorum_gained, quorum_lost  quorum was gained or lost
@@ -497,9 +501,12 @@ An outage comes first. If its cause is known, its code is "outage": "check" and
 
 The value of "cause" is one of:
   left         a daemon left the ring cleanly
-  crash        a daemon crashed, was killed or is not running; its host is up
+  crash        a daemon crashed, was killed or is not running; its host is up,
+               unless "root_cause" is silence
   crash_loop   a daemon or its host has crashed repeatedly
   hang         a daemon does not answer, although its host does
+  daemon_silent
+               like crash or hang, but it is not known which of them
   silence      neither a daemon nor its host answers
   cut          a link between two running nodes is broken
   link_down    one of several links to a member is down

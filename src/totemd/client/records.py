@@ -570,6 +570,8 @@ class PathEvidence:
     """Whether two daemons are using the peer's node id at the same time."""
     encrypts: bool | None = None
     """Set only if the peer and this node disagree on encryption: True if the peer encrypts, False if not."""
+    answers_tcp: bool = False
+    """Whether the peer's host answers over TCP. That is tested only while it sends no ICMP replies."""
 
 
 @record

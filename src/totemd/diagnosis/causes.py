@@ -26,6 +26,8 @@ _DEPARTURES: Final = {
     "cut_off": "cut",
     "quarantined": "quarantined",
 }
+_ABOUT_THE_HOST: Final = ("silence", "hang", "crash")
+"""The causes that say whether the host is up, and so can be disproved by probes of the host alone."""
 
 
 @record
@@ -141,7 +143,7 @@ def with_ruled_out(finding: Finding, status: Status, nodes: Collection[NodeId] =
 
 def _ruled_out(path: PathEvidence) -> tuple[str, ...]:
     disproved = {
-        "a host that is down": path.host or is_running(path),
+        "a host that is down": path.host or path.answers_tcp or is_running(path),
         "a stopped daemon": is_running(path),
         "a blocked port": path.unicast,
         "differing encryption": path.unicast,
@@ -159,12 +161,20 @@ def departure_cause(how: str) -> str:
 
 
 def current_state(path: PathEvidence, at_departure: str | None) -> str:
-    """Return the cause of a node's absence. If the probes are inconclusive, it is the one recorded when it left."""
+    """Return the code for a node's absence. If the probes are inconclusive, it is the cause recorded when it left."""
     at_departure = at_departure or ("unseen" if path.departure is None else departure_cause(path.departure))
-    if path.unicast is None and not is_running(path):
-        return at_departure
     if is_running(path):
         return "cut" if _is_one_way(path) or at_departure == "cut" else "unknown"
-    if path.host is None:
+    # corosync gets no echoes, and neither does a daemon that has announced its end.
+    is_daemon_probed = path.unicast is not None
+    if not is_daemon_probed and at_departure not in _ABOUT_THE_HOST:
         return at_departure
-    return "silence" if not path.host else "crash" if path.port_closed else "hang"
+    if path.host is False:
+        return "crash.host_down" if path.departure == "crashed" else "silence"
+    if not (path.host or path.answers_tcp):
+        return at_departure
+    if path.port_closed:
+        return "crash"
+    if path.host and is_daemon_probed:
+        return "hang"
+    return "daemon_silent" if at_departure == "silence" else at_departure

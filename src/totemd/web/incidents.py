@@ -4,6 +4,7 @@ from collections.abc import Hashable, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent, Node
+from totemd.diagnosis.hindsight import Revision, revised_sentences
 from totemd.diagnosis.incidents import joined_in, left_in
 from totemd.diagnosis.names import event_text
 from totemd.diagnosis.older import service_of
@@ -30,13 +31,14 @@ class Incident:
     """A group of related events from the cluster history, oldest first.
 
     `severity` is "critical" if a node lost quorum, else "warning" or "info". `ongoing` is true until all nodes that
-    left the ring during the incident have returned.
+    left the ring during the incident have returned. `now_known` corrects what the events guessed about them.
     """
 
     title: str
     severity: str
     ongoing: bool
     events: tuple[HistoryEvent, ...]
+    now_known: tuple[str, ...] = ()
 
 
 def colour(event: HistoryEvent) -> str:
@@ -68,7 +70,9 @@ def _topics(event: HistoryEvent) -> list[Hashable]:
     return [(family, str(subject or event.node))]
 
 
-def group_by_incident(events: Sequence[HistoryEvent], nodes: Sequence[Node]) -> tuple[Incident, ...]:
+def group_by_incident(
+    events: Sequence[HistoryEvent], nodes: Sequence[Node], revised: Sequence[Revision] = ()
+) -> tuple[Incident, ...]:
     """Group events, given oldest first, and return the most recently active incident first.
 
     A node's absence is one incident, however long it takes, together with its effects on quorum, links and services.
@@ -93,7 +97,7 @@ def group_by_incident(events: Sequence[HistoryEvent], nodes: Sequence[Node]) -> 
             absent = {other: each for other, each in absent.items() if other not in event.details.get("members", ())}
     ongoing = [absent.get(node.nodeid) for node in nodes if node.state != "member"]
     groups.sort(key=lambda group: -group[-1].time)
-    return tuple(_incident(group, ongoing=group in ongoing) for group in groups)
+    return tuple(_incident(group, revised, ongoing=group in ongoing) for group in groups)
 
 
 def _affected_by(event: HistoryEvent, earlier: Sequence[tuple[HistoryEvent, object]]) -> Sequence[NodeId]:
@@ -104,8 +108,9 @@ def _affected_by(event: HistoryEvent, earlier: Sequence[tuple[HistoryEvent, obje
     return event.nodes if event.kind in _OF_NODES or event.kind.startswith(("link", "warning")) else ()
 
 
-def _incident(events: list[HistoryEvent], *, ongoing: bool) -> Incident:
+def _incident(events: list[HistoryEvent], revised: Sequence[Revision], *, ongoing: bool) -> Incident:
     bad = [event for event in events if colour(event) == "bad"]
     departures = [event for event in bad if event.kind == "membership"]
     severity = "critical" if any(event.kind == "quorum_lost" for event in bad) else "warning" if bad else "info"
-    return Incident(event_text((departures or bad or events)[0]), severity, ongoing, tuple(events))
+    title = event_text((departures or bad or events)[0])
+    return Incident(title, severity, ongoing, tuple(events), revised_sentences(revised, departures))

@@ -22,6 +22,7 @@ from totemd.client.requests import Request
 from totemd.diagnosis.doctor.report import PROBLEM, ReportLine, line_of, summary
 from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
+from totemd.diagnosis.hindsight import revisions
 from totemd.diagnosis.names import names_of
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.presentation.findings import check_reports
@@ -180,7 +181,7 @@ class Views:
             return "away.html", {"problem": problem}
         kind, nodeid, first = query.get("kind", ""), query.get("node", ""), number(query.get("from"))
         removed = seen.status.configuration.removed if seen.status.configuration else ()
-        incidents = group_by_incident(seen.events, seen.nodes)
+        incidents = group_by_incident(seen.events, seen.nodes, revisions(seen.status, seen.nodes, seen.events))
         wanted = [each for each in incidents if any(_is_wanted(event, kind, nodeid) for event in each.events)]
         return "history.html", {
             "problem": problem,

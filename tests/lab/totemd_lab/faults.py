@@ -8,19 +8,24 @@ import itertools
 import json
 import os
 import re
+import signal
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import asdict
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
+from totemd_lab import proc
 from totemd_lab.booted import BootedNode
 from totemd_lab.cluster import Cluster, N, Node, WiredCluster
 from totemd_lab.network import relay
 from totemd_lab.places import LabError, Machine, Namespace, Place, Process, run
 from totemd_lab.waiting import wait_until
+
+if TYPE_CHECKING:
+    from totemd_lab.namespaces.nodes import NamespaceNode
 
 THIEF_MAC = "02:00:00:00:00:fe"
 
@@ -239,6 +244,13 @@ def impaired(cluster: WiredCluster[N], node: N, impairment: relay.Impairment) ->
                 raise LabError(f"the relay ended early: {output.read_text()}")
         finally:
             _ip(switch, f"link set {far} nomaster", f"link set {port} master br0", f"link delete {bridge}")
+
+
+def kill_without_notice(node: "NamespaceNode") -> None:
+    """Kill a daemon together with its crash notifier, as the kill of its cgroup does. Its host stays up."""
+    for pid in proc.children(node.pid):
+        os.kill(pid, signal.SIGKILL)
+    node.kill()
 
 
 @contextmanager

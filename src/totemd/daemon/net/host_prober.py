@@ -117,9 +117,10 @@ class HostProber:
         for nodeid, found in places.items():
             for address, port in found:
                 self._ring_ports.add(port)
-                self.send(b"", (address, self._unused_port))
+                # If the host's rate limit allows only one reply, a closed daemon's port must get it.
                 if nodeid in packets:
                     self.send(packets[nodeid], (address, port))
+                self.send(b"", (address, self._unused_port))
 
     def send(self, data: bytes, target: tuple[str, int]) -> None:
         """Send a datagram from the UDP socket that is used to check whether other hosts are up. Errors are ignored."""

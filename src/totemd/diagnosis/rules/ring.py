@@ -66,6 +66,21 @@ RULES: Final = {
         "to see why the daemon is not running, run `systemctl status {daemon}` and `{command}` on that node",
         "totemctl why",
     ),
+    "crash.host_down": Rule(
+        "the {nodes:daemon|daemons} of {nodes} crashed, and {nodes:its host no longer answers|their hosts no longer "
+        "answer}",
+        "check that host's console; if it is rebooting, run `{command}` there when it is back",
+        "totemctl why",
+        undecided="a watchdog may have reset the host, or it may have lost power or its network",
+        root_cause="silence",
+    ),
+    "daemon_silent": Rule(
+        "{nodes} {nodes:has a daemon that does|have daemons that do} not answer, "
+        "though {nodes:its host is|their hosts are} up",
+        "to see whether the daemon is running, run `systemctl status {daemon}` and `{command}` on that node",
+        "totemctl why",
+        undecided="the daemon may have been killed or may hang, or a firewall may be dropping its packets",
+    ),
     "hang": Rule(
         "{nodes} {nodes:has an unresponsive daemon|have unresponsive daemons}, "
         "though {nodes:its host answers|their hosts answer}",

@@ -17,6 +17,8 @@ HOST_PROBES: Final = 3
 
 One is not enough, because kernels rate-limit their ICMP replies.
 """
+SAME_PROBE_S: Final = 1.0
+"""ICMP replies that arrive within this time belong to one probe."""
 STALL_VALID_S: Final = 10.0
 DROPOUTS: Final = 3
 DROPOUTS_S: Final = 30.0
@@ -60,6 +62,7 @@ class Peer:
         self._departure, self._changed_at = None, now
         self.rounds.clear()
         self.host_probes.clear()
+        self._port_closed_at = -inf
         self.answers_echoes = answers_echoes
         self._sightings.forget(self.nodeid)
         # It may have come back with another network interface.
@@ -122,8 +125,19 @@ class Peer:
 
     @property
     def has_stopped_answering_icmp(self) -> bool:
-        """Whether the peer's host has sent ICMP replies in the past, but did not answer the last two probes."""
-        return len(self.host_probes) > 1 and -inf < self._host_at < self.host_probes[-2]
+        """Whether the peer's host has sent no ICMP reply to the last two probes."""
+        return len(self.host_probes) > 1 and self._host_at < self.host_probes[-2]
+
+    def needs_host_probe(self, now: float, interval_s: float) -> bool:
+        """Return whether to probe the peer's host now.
+
+        The ring's packets to a closed port use up the host's ICMP rate limit. While only TCP answers, it takes
+        many probes to get a reply that shows whether the port is closed.
+        """
+        if not self.host_probes:
+            return True
+        asked_at = self.host_probes[-1]
+        return now - asked_at >= interval_s or self._host_at < asked_at <= self._tcp_at
 
     def answered_tcp(self, now: float) -> None:
         """Record that the host answered over TCP at time `now`, so it was up even if it ignored earlier probes."""
@@ -151,8 +165,9 @@ class Peer:
         `totemd.client.PathEvidence`.
         """
         asked_at = self.host_probes[0] if self.host_probes else inf
-        # A host that has never answered may just filter ICMP.
-        is_down = len(self.host_probes) == HOST_PROBES and self._host_at > -inf and self._tcp_at < asked_at
+        answered_at = max(self._host_at, self._tcp_at)
+        # A host that has never answered may just filter the probes.
+        is_down = len(self.host_probes) == HOST_PROBES and -inf < answered_at < asked_at
         return {
             "nodeid": self.nodeid,
             "departure": None if self._departure is None else self._departure.value,
@@ -162,12 +177,20 @@ class Peer:
             "sends_steadily": self._sends_steadily(now),
             "dropouts": sum(now - at <= DROPOUTS_S for at in self._dropouts) == DROPOUTS,
             "host": True if self._host_at >= asked_at else False if is_down else None,
-            "port_closed": self._port_closed_at >= asked_at,
+            "answers_tcp": self._tcp_at >= asked_at,
+            "port_closed": self._is_port_closed(asked_at),
             "prohibited": self._prohibited_at >= asked_at,
             "stall_ms": self._stall_ms if now - self._heard_at <= STALL_VALID_S else 0,
             "new_hardware_address": self._other_hardware if now < self._other_until else None,
             **self._anomalies(now),
         }
+
+    def _is_port_closed(self, asked_at: float) -> bool:
+        if self._port_closed_at >= asked_at:
+            return True
+        # Between the rare ICMP replies of a host that is at its rate limit, the last one stands.
+        was_closed = self._port_closed_at > max(self._host_at - SAME_PROBE_S, self._heard_at)
+        return was_closed and self._host_at < asked_at <= self._tcp_at
 
     def _sends_steadily(self, now: float) -> bool:
         """Return whether the peer has kept pinging this node at regular intervals since its last reply to our pings.

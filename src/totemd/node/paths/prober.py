@@ -44,7 +44,7 @@ SLOW_ROUND_S: Final = 5.0
 SLOW_AFTER_S: Final = 120.0
 """Diagnostic pings are sent less often after this many seconds without a membership change or a reply."""
 HOST_PROBE_S: Final = 3.0
-"""Minimum seconds between two diagnostic probes of the same host.
+"""The usual time between two diagnostic probes of the same host.
 
 The host's kernel rate-limits its ICMP replies. Probing slowly leaves enough of them for failure detection.
 """
@@ -253,10 +253,11 @@ class PathProber:
             return
         peer = min(targets, key=lambda peer: (peer.probed_at, self._rank(peer)))
         peer.probed_at = context.now
-        arrivals = self._probe_daemon(peer) if peer.answers_echoes else 0
         # While a ring forms, the failure detector may be waiting for replies to its own probes of that host.
         if not context.in_ring(peer.nodeid) and self._core.membership.state is State.OPERATIONAL:
+            # This comes first, because echoes to a closed port would take the host's one ICMP reply a second.
             self._probe_host(peer)
+        arrivals = self._probe_daemon(peer) if peer.answers_echoes else 0
         self._schedule(self._core.budget.next_s(self._pause_s(len(targets), arrivals), context.now))
 
     def _slots(self, peer: Peer) -> frozenset[int]:
@@ -283,7 +284,7 @@ class PathProber:
 
     def _probe_host(self, peer: Peer) -> None:
         now = self._context.now
-        if not peer.host_probes or now - peer.host_probes[-1] >= HOST_PROBE_S:
+        if peer.needs_host_probe(now, HOST_PROBE_S):
             peer.host_probes.append(now)
             # A reply that matches no probe tests the ring's port, and has no effect on a daemon there.
             data = self._encode(peer, 0, SLOTS, 0, is_reply=True) if peer.answers_echoes else b""

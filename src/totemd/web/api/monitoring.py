@@ -9,6 +9,7 @@ from msgspec import Meta
 from totemd.admin.monitoring import report
 from totemd.admin.secrets import masked_event
 from totemd.client.records import HistoryEvent, LinkMeasurement, Node, Status
+from totemd.diagnosis.hindsight import revisions
 from totemd.presentation.findings import Explanation, HealthReport, explanations, health_report
 from totemd.presentation.report import about, pack, report_name
 from totemd.record import record
@@ -83,7 +84,7 @@ async def list_events(
 async def list_incidents(call: Call) -> tuple[Incident, ...]:
     """List the latest events grouped by incident, newest incident first."""
     seen = await call.source.seen()
-    return group_by_incident(seen.events, seen.nodes)
+    return group_by_incident(seen.events, seen.nodes, revisions(seen.status, seen.nodes, seen.events))
 
 
 async def stream_events(call: Call, last_event_id: _Position = "") -> EventStream:
