@@ -328,8 +328,8 @@ def test_a_reader_notices_an_idle_ring_without_a_token(tmp_path, timeout_s, outc
     ("version", "is_present", "codes"),
     [
         (str(PREVIOUS), True, ["versions.held_back"]),
-        (str(PREVIOUS), False, []),
-        ("", False, []),
+        (str(PREVIOUS), False, ["versions.absent"]),
+        ("", False, ["versions.absent"]),
         ("0.3 or older", True, ["versions.skipped"]),
         ("0.4", False, ["versions.skipped"]),
     ],
@@ -341,3 +341,25 @@ def test_a_program_that_holds_the_cluster_version_back_is_named(healthy, part, v
     assert [problem.code for problem in problems] == codes
     for problem in problems:
         assert f"{part} on ling" in problem.text({})
+
+
+def test_an_absent_witness_holds_the_cluster_version_back(healthy):
+    programs = [*healthy.status.cluster_version.programs, ProgramVersion(0, "", "witness", str(PREVIOUS), False)]
+    status = replace(healthy.status, cluster_version=ClusterVersion.of(programs))
+    assert [problem.code for problem in concerns(evaluate(replace(healthy, status=status)))] == [
+        "versions.absent_witness"
+    ]
+
+
+@pytest.mark.parametrize("outcome", [Outcome.FAILED, Outcome.UNKNOWN])
+@pytest.mark.parametrize("probe", ["delivery", "commit"])
+def test_latency_is_unknown_without_a_measurement(healthy, probe, outcome):
+    results = evaluate(replace(healthy, **{probe: with_outcome(outcome, "measured")}))
+    assert [each.outcome for each in results if each.check == "latency"] == [Outcome.UNKNOWN]
+
+
+@pytest.mark.parametrize("check", ["files_mount", "connections"])
+def test_a_silent_store_vouches_for_nothing(healthy, check):
+    survey = SurveyResults((StoreReport(1, disk_write_s=0.0), StoreReport(2, silent_s=9.0)))
+    results = evaluate(replace(healthy, store=replace(STORE, survey=survey)))
+    assert [each.outcome for each in results if each.check == check] == [Outcome.UNKNOWN]

@@ -1,6 +1,6 @@
 """The health checks of the ring, quorum, clocks, versions and clients. They evaluate collected data and do no I/O."""
 
-from typing import Final
+from typing import Any, Final
 
 from totemd.diagnosis.causes import with_ruled_out
 from totemd.diagnosis.detector_messages import forming_text
@@ -10,7 +10,7 @@ from totemd.diagnosis.witness import members_witness_fault, spare_votes, standby
 from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
-from totemd.releases import PREVIOUS, program_list
+from totemd.releases import PREVIOUS, WITNESS_ID, program_list
 
 CLOCK_SKEW_S: Final = 10.0
 SLOW_CLIENT_BYTES: Final = CLIENT_BACKLOG_BYTES_MAX // 2
@@ -141,7 +141,7 @@ def clock_skew(state: Measured) -> Finding:
 
 
 def versions(state: Measured) -> Finding:
-    """Check that the running programs have the same version, and that no upgrade has skipped a release."""
+    """Check that all programs have the same version, present or not, and that no upgrade has skipped a release."""
     cluster = state.status.cluster_version
     if cluster and (too_old := cluster.too_old()):
         nodes = tuple(program.nodeid for program in too_old)
@@ -153,12 +153,18 @@ def versions(state: Measured) -> Finding:
     each = [found("step.version", tuple(m.nodeid for m in members if m.version == v), version=v) for v in running]
     if len(each) > 1:
         return found("versions", versions=each)
-    if cluster:
-        # Other checks report what is absent.
-        behind = [program for program in cluster.older_than(cluster.newest) if program.is_present]
-        if behind:
-            return found("versions.held_back", version=cluster.version, programs=printable(program_list(behind)))
-    return passed(each[0].sentence)
+    if cluster is None:
+        return passed(each[0].sentence)
+    behind = cluster.older_than(cluster.newest)
+    if not behind:
+        return passed(each[0].sentence)
+    facts: dict[str, Any] = {"version": cluster.version, "programs": printable(program_list(behind))}
+    if any(program.is_present for program in behind):
+        return found("versions.held_back", **facts)
+    absent = tuple(program.nodeid for program in behind if program.nodeid != WITNESS_ID)
+    if not absent:
+        return found("versions.absent_witness", **facts)
+    return found("versions.absent", absent, **facts)
 
 
 def slow_clients(state: Measured) -> Finding:

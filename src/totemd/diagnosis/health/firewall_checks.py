@@ -39,7 +39,8 @@ def firewall(state: Measured) -> list[Finding]:
     if state.firewall is None:
         return [unknown("cannot read the state of the firewall")]
     faults: dict[str, list[NodeId]] = {}
-    for node in map(state.firewall.of_node, state.nodes):
+    nodes = list(map(state.firewall.of_node, state.nodes))
+    for node in nodes:
         # Without writable files a node cannot report, and other checks say why.
         if node.state == "failed" or (node.state == "behind" and state.store.writable):
             faults.setdefault(node.error, []).append(node.nodeid)
@@ -51,4 +52,6 @@ def firewall(state: Measured) -> list[Finding]:
     results += _closed_mirrors(state)
     if not (results or state.firewall.is_enabled):
         return [not_applicable("the firewall is disabled")]
+    if not results and any(node.state == "behind" for node in nodes):
+        return [unknown("the members cannot report on the ruleset while the shared files are read-only")]
     return results or [passed("no member has failed to apply the ruleset")]

@@ -5,8 +5,8 @@ from typing import Final
 
 from totemd.client.records import DiskUsage, Hearing, HostFacts, UnitFacts
 from totemd.diagnosis.absences import is_managed
-from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
-from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, without_store
+from totemd.diagnosis.finding import Finding, Outcome, found, not_applicable, passed, unknown
+from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, missing_reports, without_store
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.names import counted
 from totemd.diagnosis.ring import CRASH_LOOP_MIN
@@ -39,23 +39,32 @@ _SHORTAGES: Final = {
     "file descriptors": "host_resources.descriptors",
     "memory": "host_resources.allocation",
 }
+_UNMEASURED: Final = (Outcome.FAILED, Outcome.UNKNOWN)
 
 HostCheck = Callable[[Measured, NodeId, HostFacts], Iterator[Finding]]
+
+
+def _missing_hosts(state: Measured) -> Finding | None:
+    """Return the result of a check that has found no fault, if it has not heard from all hosts."""
+    if state.hosts is None:
+        return unknown("the hosts were not inspected")
+    known = state.host_facts
+    if silent := tuple(each.nodeid for each in state.hosts if each.nodeid not in known):
+        return found("unknown.host", silent)
+    return None
 
 
 def of_hosts(check: HostCheck, evidence: str) -> Callable[[Measured], list[Finding]]:
     """Wrap a check of one host, so that it runs for each member that reports."""
 
     def condition(state: Measured) -> list[Finding]:
-        if state.hosts is None:
-            return [unknown("the hosts were not inspected")]
-        if not state.hosts:
+        if state.hosts == ():
             return [not_applicable("the daemon is too old to report on the hosts")]
         known = state.host_facts
         if failures := [each for nodeid, facts in known.items() for each in check(state, nodeid, facts)]:
             return failures
-        if silent := tuple(each.nodeid for each in state.hosts if each.nodeid not in known):
-            return [found("unknown.host", silent)]
+        if missing := _missing_hosts(state):
+            return [missing]
         return [passed(say("{} ({} of {} members report)", evidence, len(known), len(state.status.members)))]
 
     return condition
@@ -192,13 +201,11 @@ def connections(state: Measured) -> list[Finding]:
             failures.append(found("connections.denied", (nodeid,), client=printable(host.refused_client)))
     if failures:
         return failures
+    if missing := _missing_hosts(state) or (state.store and missing_reports(state.store)):
+        return [missing]
     if count := sum(usage is not None for _, _, usage in usages):
         return [passed(f"no daemon or store is near its limit on connections ({count} report)")]
-    return [
-        unknown("the hosts were not inspected")
-        if state.hosts is None
-        else not_applicable("no node reports its connections")
-    ]
+    return [not_applicable("no node reports its connections")]
 
 
 def mounts(state: Measured) -> list[Finding]:
@@ -208,6 +215,8 @@ def mounts(state: Measured) -> list[Finding]:
     known = [(each.nodeid, mount) for each in state.store.reports if not each.is_unresponsive for mount in each.mounts]
     if failures := [fault for nodeid, mount in known if (fault := _mount_fault(state, nodeid, mount))]:
         return failures
+    if missing := missing_reports(state.store):
+        return [missing]
     if count := sum(mount.state == "answers" for _, mount in known):
         return [passed(f"all mounts of the shared files answer ({count} in total)")]
     return [not_applicable("no node reports a mount of the shared files")]
@@ -264,6 +273,10 @@ def latency(state: Measured) -> Finding:
         symptom = f"writes to the shared files take {write_s:.1f} s"
     elif message_s >= SLOW_S:
         symptom = f"messages take {message_s:.1f} s"
+    elif state.delivery.outcome in _UNMEASURED:
+        return unknown("no message was seen to arrive")
+    elif state.commit is not None and state.commit.outcome in _UNMEASURED:
+        return unknown("no write was seen to complete")
     else:
         return passed(f"neither messages nor writes keep taking {SLOW_S:g} s or more")
     starved = tuple(report.nodeid for report in state.hosts or () if report.host and _is_short_of_cpu(report.host))

@@ -138,6 +138,16 @@ RULES: Final = {
         "the cluster version is held at {version} by {programs}",
         "complete the rolling upgrade: upgrade totemd there, and restart that program",
     ),
+    "versions.absent": Rule(
+        "the cluster version is held at {version} by {programs}",
+        "start {nodes} with this version of totemd, or remove from the cluster what is gone for good",
+        follows=("members",),
+    ),
+    "versions.absent_witness": Rule(
+        "the cluster version is held at {version} by {programs}",
+        "start the witness with this version of totemd, or remove it if it is gone for good",
+        follows=("witness",),
+    ),
     "versions.skipped": Rule(
         "an upgrade has skipped a release: shared files and services work only beside {previous} or later, "
         "not beside {programs}",
