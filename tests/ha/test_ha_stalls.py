@@ -229,6 +229,17 @@ async def test_a_stalled_shared_disk_is_only_reported(host, autojump_clock, sign
     assert ocf._was_held_up(host.files, 25)
 
 
+@pytest.mark.parametrize("completes", [False, True])
+@pytest.mark.trio
+async def test_a_scsi_disk_is_watched_without_statistics(host, autojump_clock, completes):
+    host.write("block/vdc/queue/iostats", "0\n")
+    host.write("block/vdc/device/device_busy", "2\n")
+    for second in range(20):
+        host.write("block/vdc/device/iodone_cnt", f"{0xA0 + second * completes:#x}\n")
+        await trio.sleep(1)
+    assert list(host.warnings) == ([] if completes else ["stalled-disk:vdc"])
+
+
 @pytest.mark.parametrize(("first_path", "held_up_at"), [("/san", 17), ("/", None)])
 @pytest.mark.trio
 async def test_a_disk_of_the_host_excuses_no_check(host, autojump_clock, monkeypatch, first_path, held_up_at):

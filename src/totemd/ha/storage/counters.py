@@ -49,15 +49,35 @@ def _device(name: str, is_suspect: bool) -> Device:
         # It holds requests back without counting them.
         return Device(has_requests=True, progress=progress)
     if (path / "partition").exists():
-        return Device(stat[_IN_FLIGHT] > 0, progress, below=(path.resolve().parent.name,))
+        disk = path.resolve().parent
+        return Device(stat[_IN_FLIGHT] > 0, progress, below=(disk.name,), is_counted=_keeps_statistics(disk))
     below = tuple(sorted(lower.name for lower in (path / "slaves").iterdir()))
     if name.startswith("drbd") and (device := _mirrored(name.removeprefix("drbd"), stat, below)):
         return device
+    if not _keeps_statistics(path):
+        # Older kernels count the requests of a stacked device whatever its flag says.
+        return _scsi_disk(name, is_suspect) or Device(stat[_IN_FLIGHT] > 0, progress, below, is_counted=False)
     # Only at the lowest level: further up, a write may be waiting for its turn in a busy scheduler.
     if stat[_IN_FLIGHT] and not below and _has_writes_in_flight(path):
         progress -= stat[_READ_MS]
     has_requests = stat[_IN_FLIGHT] > 0 or (is_suspect and _has_uncounted_requests(name))
     return Device(has_requests, progress, below)
+
+
+def _keeps_statistics(device: Path) -> bool:
+    with suppress(FileNotFoundError):
+        return (device / "queue/iostats").read_bytes().strip() != b"0"
+    return True
+
+
+def _scsi_disk(name: str, is_suspect: bool) -> Device | None:
+    """Read the counters of the SCSI layer, which cannot be turned off."""
+    try:
+        commands = int((BLOCK / name / "device/device_busy").read_bytes())
+        completed = int((BLOCK / name / "device/iodone_cnt").read_bytes(), 16)
+    except FileNotFoundError:
+        return None
+    return Device(commands > 0 or (is_suspect and _has_uncounted_requests(name)), completed)
 
 
 def _has_writes_in_flight(device: Path) -> bool:
@@ -73,9 +93,6 @@ def _is_set(flag: Path) -> bool:
 
 def _has_uncounted_requests(name: str) -> bool:
     """`stat` omits flushes, and requests that the driver does not accept, as while iSCSI reconnects."""
-    if not _is_set(BLOCK / name / "queue/iostats"):
-        # No completion would show.
-        return False
     # debugfs may be absent, or locked down.
     with suppress(OSError):
         for pattern in ("requeue_list", "hctx*/dispatch", "hctx*/busy"):

@@ -57,6 +57,8 @@ class Device:
     below: tuple[str, ...] = ()
     """The devices that it passes requests to."""
     mirror: DrbdCounters | None = None
+    is_counted: bool = True
+    """Whether its own counters would show a request that hangs."""
 
 
 class Stall(NamedTuple):
@@ -167,6 +169,15 @@ class Stalls:
             # Only DRBD's counters tell whom it waits for.
             own_s = 0.0
         return Stall(max(own_s, inherited_s), lower.device if inherited_s else name)
+
+    def unwatched(self, name: str) -> set[str]:
+        """Return the lowest devices whose stall no counter between them and this device would show (STALL-6)."""
+        if name not in self.devices or self.devices[name].is_counted:
+            return set()
+        lowers = self._below(name)
+        if not lowers:
+            return {name}
+        return set().union(*map(self.unwatched, lowers))
 
     def judge(self, resource: str, volumes: Collection[str], partner: Partner, timeout_s: float) -> Verdict:
         """Return the verdict on a DRBD resource whose devices are `volumes`."""
