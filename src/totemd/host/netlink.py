@@ -21,6 +21,7 @@ RTM_GETROUTE: Final = 26
 RTM_GETNEIGH: Final = 30
 RTM_NEWRULE: Final = 32
 RTM_DELRULE: Final = 33
+RTM_GETNSID: Final = 90
 
 # The protocol of sock_diag(7), and its requests.
 SOCK_DIAG: Final = 4
@@ -72,13 +73,15 @@ DATAGRAM_MAX: Final = 1 << 16
 """At least twice the size of the largest datagram that the kernel sends."""
 
 U32: Final = struct.Struct("=I")
+I32: Final = struct.Struct("=i")
 ROUTE: Final = struct.Struct("=8B4x")
 """Family, prefix lengths of destination and source, TOS, table, protocol, scope, and type (or a rule's action)."""
 _ADDRESS: Final = struct.Struct("=BBBBI")
 _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
-_ERROR: Final = struct.Struct("=i")
 
+_NETNSA_NSID: Final = 1
+_NETNSA_FD: Final = 3
 _SO_ATTACH_FILTER: Final = 26
 _TIMEOUT_S: Final = 1.0
 _DUMP_ATTEMPTS: Final = 10
@@ -138,7 +141,7 @@ def change(requests: Sequence[bytes], opened: socket.socket | None = None) -> li
                 batch = requests[start : start + _BATCH_MAX]
                 netlink.send(b"".join(batch))
                 for _ in batch:
-                    errors.append(-_ERROR.unpack_from(netlink.recv(_HEADER.size + _ERROR.size), _HEADER.size)[0])
+                    errors.append(-I32.unpack_from(netlink.recv(_HEADER.size + I32.size), _HEADER.size)[0])
     return errors
 
 
@@ -161,11 +164,30 @@ def dump(
             for reply, flags, body in _messages(netlink.recv(DATAGRAM_MAX)):
                 if consistent and flags & NLM_F_DUMP_INTR:
                     raise InterruptedError
-                if reply == NLMSG_ERROR and (code := -_ERROR.unpack_from(body)[0]):
-                    raise OSError(code, f"the kernel rejected the netlink request ({os.strerror(code)})")
+                # Without the module for a protocol, a list of sockets would seem to be empty.
+                if reply == NLMSG_ERROR or (reply == NLMSG_DONE and protocol == SOCK_DIAG):
+                    _raise_error(body)
                 if reply in (NLMSG_DONE, NLMSG_ERROR):
                     return
                 yield body
+
+
+def _raise_error(body: bytes) -> None:
+    if code := -I32.unpack_from(body)[0]:
+        raise OSError(code, f"the kernel rejected the netlink request ({os.strerror(code)})")
+
+
+def namespace_id(path: str) -> int:
+    """Return the id by which our interfaces refer to the network namespace at `path`; -1 if it has none, or is none."""
+    with open(path, "rb", buffering=0) as namespace, open_socket() as netlink:
+        netlink.settimeout(_TIMEOUT_S)
+        netlink.send(request(RTM_GETNSID, bytes(4) + pack({_NETNSA_FD: U32.pack(namespace.fileno())})))
+        reply, _, body = next(_messages(netlink.recv(DATAGRAM_MAX)))
+    if reply == NLMSG_ERROR:
+        if I32.unpack_from(body)[0] != -errno.EINVAL:
+            _raise_error(body)
+        return -1
+    return int(I32.unpack(attributes(body[4:])[_NETNSA_NSID])[0])
 
 
 def open_socket(protocol: int = socket.NETLINK_ROUTE) -> socket.socket:

@@ -18,6 +18,11 @@ from totemd.record import record
 _LINK: Final = struct.Struct("=2xHII4x")
 _IFLA_ADDRESS: Final = 1
 _IFLA_IFNAME: Final = 3
+_IFLA_LINK: Final = 5
+_IFLA_MASTER: Final = 10
+_IFLA_LINKINFO: Final = 18
+_IFLA_LINK_NETNSID: Final = 37
+_IFLA_INFO_KIND: Final = 1
 _IFF_NOARP: Final = 0x80
 _IFF_LOWER_UP: Final = 0x10000
 _ARPHRD_ETHER: Final = 1
@@ -44,6 +49,14 @@ class Link:
     has_carrier: bool
     is_ethernet: bool
     """Whether neighbours resolve addresses to 6-byte MAC addresses, so that we can announce and probe."""
+    kind: str = ""
+    """The type of a virtual interface, such as "bridge"."""
+    master: int = 0
+    """The bridge or bond of which it is a port."""
+    parent: int = 0
+    """The interface that it stands on, or the other end of a veth."""
+    far_namespace: int | None = None
+    """The id of the network namespace of `parent`, unless that is ours."""
 
     def require_carrier(self) -> None:
         if not (self.is_up and self.has_carrier):
@@ -123,7 +136,22 @@ def _link(body: bytes) -> Link:
     values = netlink.attributes(body[_LINK.size :])
     name, mac = os.fsdecode(values[_IFLA_IFNAME].rstrip(b"\0")), values.get(_IFLA_ADDRESS, b"")
     is_ethernet = kind == _ARPHRD_ETHER and not flags & _IFF_NOARP
-    return Link(index, name, mac, bool(flags & IFF_UP), bool(flags & _IFF_LOWER_UP), is_ethernet)
+    details = netlink.attributes(values.get(_IFLA_LINKINFO, b""))
+    far_namespace = None
+    if _IFLA_LINK_NETNSID in values:
+        (far_namespace,) = netlink.I32.unpack(values[_IFLA_LINK_NETNSID])
+    return Link(
+        index,
+        name,
+        mac,
+        is_up=bool(flags & IFF_UP),
+        has_carrier=bool(flags & _IFF_LOWER_UP),
+        is_ethernet=is_ethernet,
+        kind=os.fsdecode(details.get(_IFLA_INFO_KIND, b"").rstrip(b"\0")),
+        master=netlink.U32.unpack(values.get(_IFLA_MASTER, bytes(4)))[0],
+        parent=netlink.U32.unpack(values.get(_IFLA_LINK, bytes(4)))[0],
+        far_namespace=far_namespace,
+    )
 
 
 async def gateways() -> set[bytes]:

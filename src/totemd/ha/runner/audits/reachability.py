@@ -1,4 +1,4 @@
-"""Finds the host's listening TCP sockets and default routes, and tries a neighbour's ports. All functions block."""
+"""Finds the host's listening sockets and default routes, and tries a neighbour's ports. All functions block."""
 
 import os
 import select
@@ -9,12 +9,13 @@ from contextlib import ExitStack, suppress
 from ipaddress import IPv6Address, ip_address
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from totemd.ha.runner.interfaces import Link, next_hops
 from totemd.ha.runner.neighbours import Arp, Discovery
 from totemd.host import netlink
 from totemd.host.clock import clock
+from totemd.host.shortage.failures import unless_shortage
 
 CONNECT_S: Final = 1.5
 """Long enough for one retransmission."""
@@ -28,6 +29,7 @@ DESCRIPTORS_MAX: Final = 256
 
 _BATCH_MAX: Final = 128
 _INET_DIAG_SKV6ONLY: Final = 11
+_TCP_CLOSE: Final = 7
 _TCP_LISTEN: Final = 10
 _QUERY: Final = struct.Struct("=BB2xI48x")
 _SOCKET: Final = struct.Struct("=4x2s2x16s16xI24xI")
@@ -36,30 +38,50 @@ _IP_MTU: Final = 14
 _IPV6_MTU: Final = 24
 
 
-def listeners() -> Iterator[tuple[str, int, int]]:
-    """Yield the address, port and inode of each listening TCP socket that is not tied to an interface."""
+class Bound(NamedTuple):
+    """A listening TCP socket, or an unconnected UDP socket. One that takes both IP versions appears twice."""
+
+    address: str
+    port: int
+    inode: int
+    protocol: int = socket.IPPROTO_TCP
+    interface: int = 0
+    """The index of the only interface on which it receives, if it is tied to one."""
+
+
+def bound_sockets(protocol: int) -> Iterator[Bound]:
+    """Yield the host's sockets that wait for clients. Raises OSError."""
+    state = _TCP_LISTEN if protocol == socket.IPPROTO_TCP else _TCP_CLOSE
     for family in (socket.AF_INET, socket.AF_INET6):
         # /proc/net/tcp would go through all connections too.
-        query = _QUERY.pack(family, socket.IPPROTO_TCP, 1 << _TCP_LISTEN)
-        with suppress(OSError):
-            for body in netlink.dump(netlink.SOCK_DIAG_BY_FAMILY, query, protocol=netlink.SOCK_DIAG):
-                port, packed, interface, inode = _SOCKET.unpack_from(body)
-                if family == socket.AF_INET:
-                    addresses = [socket.inet_ntoa(packed[:4])]
-                else:
-                    addresses = [str(IPv6Address(packed).ipv4_mapped or IPv6Address(packed))]
-                    if netlink.attributes(body[_SOCKET.size :]).get(_INET_DIAG_SKV6ONLY) == b"\0" and not any(packed):
-                        addresses.append("0.0.0.0")
-                if not interface:
-                    yield from ((address, int.from_bytes(port, "big"), inode) for address in addresses)
+        query = _QUERY.pack(family, protocol, 1 << state)
+        for body in netlink.dump(netlink.SOCK_DIAG_BY_FAMILY, query, protocol=netlink.SOCK_DIAG):
+            port, packed, interface, inode = _SOCKET.unpack_from(body)
+            if family == socket.AF_INET:
+                addresses = [socket.inet_ntoa(packed[:4])]
+            else:
+                addresses = [str(IPv6Address(packed).ipv4_mapped or IPv6Address(packed))]
+                if netlink.attributes(body[_SOCKET.size :]).get(_INET_DIAG_SKV6ONLY) == b"\0" and not any(packed):
+                    addresses.append("0.0.0.0")
+            for address in addresses:
+                yield Bound(address, int.from_bytes(port, "big"), inode, protocol, interface)
 
 
-def socket_inodes(pids: Iterable[int]) -> Iterator[int]:
+def listeners() -> Iterator[tuple[str, int, int]]:
+    """Yield the address, port and inode of each listening TCP socket that is not tied to an interface."""
+    # `hazards.listeners` reports a kernel that cannot list them.
+    with suppress(OSError):
+        for bound in bound_sockets(socket.IPPROTO_TCP):
+            if not bound.interface:
+                yield bound.address, bound.port, bound.inode
+
+
+def socket_inodes(pids: Iterable[int], descriptors_max: int | None = DESCRIPTORS_MAX) -> Iterator[int]:
     """Yield the inodes of the sockets that these processes have open."""
     for pid in pids:
-        with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as entries:
-            for entry in islice(entries, DESCRIPTORS_MAX):
-                with suppress(OSError):
+        with unless_shortage(), os.scandir(f"/proc/{pid}/fd") as entries:
+            for entry in islice(entries, descriptors_max):
+                with unless_shortage():
                     if (target := os.readlink(entry.path)).startswith("socket:["):
                         yield int(target[len("socket:[") : -1])
 
