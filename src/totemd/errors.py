@@ -87,9 +87,11 @@ class Code(IntEnum):
 class ServiceError(CallerError):
     """A request that a service rejected. `code` is machine-readable; the text is for people."""
 
-    def __init__(self, code: Code, text: str) -> None:
+    def __init__(self, code: Code, text: str, *, detail: str = "") -> None:
         super().__init__(text)
         self.code = code
+        self.detail = detail
+        """A keyword that narrows `code` down, for the few errors that callers must tell apart."""
         self.is_incomplete = False
         """Whether a part of the request has taken effect, or still may."""
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from totemd.config import CmapEntry, CmapType, CmapValue, Configuration, TransportKind, load
 from totemd.config.document import Document
 from totemd.config.model import AccessSettings
-from totemd.config.uidgid import new_unknown_accounts, read_access
+from totemd.config.uidgid import access_warnings, new_unknown_accounts, read_access
 from totemd.errors import ConfigError
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE
 
@@ -355,6 +355,7 @@ def test_read_only_users_and_groups(load_conf: Load, conf: Conf) -> None:
         ("readers.uid", 'this entry grants no access: there is no user "prometheus"'),
         ("readers.gid", "this entry grants no access: 4294967295 is too large"),
     ]
+    assert len(access_warnings(loaded)) == 2
     assert loaded.entries["readers.uid"] == CmapEntry(CmapType.STRING, "hacluster 1001 prometheus")
 
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd.client import protocol
 from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ipc.native.requests import REQUESTS
 from totemd.ipc.native.token_requests import authorize
@@ -16,6 +17,7 @@ from totemd.limits import API_ROLES
 from totemd.services import api_tokens
 from totemd.services.api_tokens import ApiTokens, decode_table, encode_table
 from totemd.services.history.event import SERVICE_KINDS
+from totemd.web.callers import ends_session
 from worlds.histories import Histories, Host
 from worlds.ipc_world import World
 
@@ -203,6 +205,17 @@ def test_a_token_only_reads_without_quorum_and_ends_with_its_lifetime(world):
     assert client.refused("history")[0] == "security"
     host.timers["expiry"]()
     assert "expired" in client.session.closing
+
+
+def test_only_an_expired_token_keeps_its_web_session_whatever_the_words(world):
+    world.services.tokens.revoke("viewer", lambda _: None)
+    world.ring.settle()
+    world.ring.now = 60
+    for secret, ends in (("guess", True), ("viewer", True), ("admin", False)):
+        error = world.client().reply("authenticate", secret=secret)["error"]
+        of_release = {"code": error["code"], "message": error["message"]}
+        for sent in ({**error, "message": "other words"}, of_release):
+            assert ends_session(protocol._error(sent)) == ends
 
 
 @pytest.mark.parametrize("kinds", [("token_write",), SERVICE_KINDS])

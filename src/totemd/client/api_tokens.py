@@ -4,7 +4,7 @@ import os
 from typing import Final
 
 from totemd.client._decoding import decode, decode_list, expect_map
-from totemd.client.errors import Rejected
+from totemd.client.errors import Refused, Rejected
 from totemd.client.records import Welcome, nothing
 from totemd.client.requests import Request
 from totemd.record import record
@@ -71,3 +71,11 @@ def _identity(value: object) -> ApiToken:
 def token_announce(operation: str, text: str) -> Request[None]:
     """Record in the event history that this connection's API token begins an operation of several requests."""
     return Request("token_announce", {"operation": operation, "text": text[:200]}, lambda value: None)
+
+
+def has_expired(refusal: Refused) -> bool:
+    """Return whether a token was refused only because of its date."""
+    if refusal.detail:
+        return refusal.detail == "expired"
+    # Daemons up to 0.5.0 send no detail.
+    return refusal.message.startswith("the API token is expired:")

@@ -81,6 +81,9 @@ class Refused(TotemdClientError):
     This includes `Undecided` and `Incomplete`. Catch `NotApplied` to be sure that a write had no effect.
     """
 
+    detail: str = ""
+    """For the code "security", the state of the API token: "unknown", "revoked" or "expired". Empty up to 0.5.0."""
+
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{message} ({code})" if message else code)
         self.code = code

@@ -366,7 +366,9 @@ def _error(value: object) -> Refused:
     if not isinstance(value, dict):
         raise ProtocolError(f"malformed error reply: expected a map, got {type(value).__name__}")
     code, message = str(value.get("code", "unknown")), str(value.get("message", ""))
-    return Incomplete(code, message) if value.get("incomplete") else refusal(code, message, value.get("change"))
+    error = Incomplete(code, message) if value.get("incomplete") else refusal(code, message, value.get("change"))
+    error.detail = str(value.get("detail", ""))
+    return error
 
 
 def events_at_disconnect(begin: Request[Any]) -> tuple[QuorumStatus, ...]:

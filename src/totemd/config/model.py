@@ -402,6 +402,8 @@ class ConfigWarning:
     line: int
     key: str
     text: str
+    grants_no_access: bool = False
+    """Whether the line lists a user or group that this host lacks."""
 
     def __str__(self) -> str:
         place = f"{self.file}:{self.line}: " if self.line else f"{self.file}: "

@@ -19,7 +19,6 @@ ResolveId: TypeAlias = Callable[[str], int]
 
 ENTRIES_MAX = 1000
 
-_NO_ACCESS: Final = "this entry grants no access"
 
 WEB_USER: Final = "totemd-web"
 """The user that runs this node's web UI."""
@@ -113,12 +112,13 @@ def _listed(document: Document, section: str, key: str, resolve: ResolveId) -> t
 
 
 def _warn_of_no_access(document: Document, error: ConfigError) -> None:
-    document.warn(ConfigWarning(error.file, error.line, error.key, f"{_NO_ACCESS}: {error.text}"))
+    text = f"this entry grants no access: {error.text}"
+    document.warn(ConfigWarning(error.file, error.line, error.key, text, grants_no_access=True))
 
 
 def access_warnings(configuration: Configuration) -> list[str]:
     """Return the warnings about listed users and groups that this host lacks."""
-    missing = [warning for warning in configuration.warnings if warning.text.startswith(_NO_ACCESS)]
+    missing = [warning for warning in configuration.warnings if warning.grants_no_access]
     return [printable(f"{warning.key}: {warning.text}. Then run `totemctl reload`") for warning in missing]
 
 

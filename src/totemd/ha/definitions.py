@@ -12,6 +12,7 @@ from totemd.client._files import Files, files_at
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry, author
 from totemd.errors import OperatorError, printable
+from totemd.files.core.rights import TOKEN_AUTHOR
 from totemd.files.reserved import APPROVALS, GUESTS, SECRET_LABEL
 from totemd.files.trust import private_directory
 from totemd.written import decode_text
@@ -75,7 +76,7 @@ def check_author(files: Files, entry: FileEntry) -> None:
     # The history needs the local disk, whose faults must not prevent a start.
     with suppress(TotemdClientError):
         who = files.call(author(entry.path, entry.version))
-    if who and not who.startswith("token "):
+    if who and not who.startswith(TOKEN_AUTHOR):
         # The next audit or test of the device tries again.
         with suppress(TotemdClientError, OperatorError):
             if not _is_approved(files, entry.path, data):

@@ -16,8 +16,16 @@ from totemd.managed.node_status import is_leaving
 from totemd.record import record
 from totemd.wire.replicas import ReplicaSet
 
-CHANGING: Final = "the replicas of the shared files are still changing or catching up; see: totemctl files status"
-"""The one reason for waiting that normally passes by itself."""
+
+class Passing(str):
+    """A reason for waiting that normally passes by itself."""
+
+    __slots__ = ()
+
+
+CHANGING: Final = Passing(
+    "the replicas of the shared files are still changing or catching up; see: totemctl files status"
+)
 
 
 @record

@@ -273,7 +273,8 @@ class ApiTokens:
         token = self._tokens.get(digest) or self._tokens.get(_marked(digest)) or self._sessions.get(digest)
         if token is None or self.state(token) != "valid":
             state = "unknown" if token is None else self.state(token)
-            raise ServiceError(Code.SECURITY, f"the API token is {state}: create one with totemctl token create")
+            text = f"the API token is {state}: create one with totemctl token create"
+            raise ServiceError(Code.SECURITY, text, detail=state)
         return token
 
     def is_revoked(self, digest: bytes) -> bool:

@@ -8,7 +8,7 @@ import trio
 
 from totemd.client import AsyncFiles, Client, open_client
 from totemd.client._async import connected
-from totemd.client.api_tokens import TOKEN_PREFIX, authenticate, check_support
+from totemd.client.api_tokens import TOKEN_PREFIX, authenticate, check_support, has_expired
 from totemd.client.errors import ConnectionLost, Refused
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
@@ -83,7 +83,7 @@ async def identify(secret: str, logins: Logins, daemon_socket: str | None) -> Ca
 
 def ends_session(refusal: Refused) -> bool:
     """Return whether a token is refused for good. An expired one works again if the clock was wrong."""
-    return refusal.code == UNAUTHENTICATED and "token is expired" not in str(refusal)
+    return refusal.code == UNAUTHENTICATED and not has_expired(refusal)
 
 
 async def verify_token(secret: str, daemon_socket: str | None) -> Caller:

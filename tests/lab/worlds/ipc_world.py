@@ -249,7 +249,7 @@ class Client:
         """Code and message of a request that must fail."""
         reply = self.reply(do, **given)
         assert list(reply) == ["error"], reply
-        assert set(reply["error"]) == {"code", "message"}
+        assert set(reply["error"]) - {"detail"} == {"code", "message"}
         return reply["error"]["code"], reply["error"]["message"]
 
     def joined(self, group: bytes) -> int:

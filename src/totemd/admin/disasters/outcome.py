@@ -173,8 +173,9 @@ def _steps(view: View, service: ServiceStatus) -> Iterator[str]:
     if me in view.snapshot.policy.drained:
         yield f"run `totemctl node undrain {shlex.quote(view.ring.name or str(me))}`"
     is_barred = definition.allow and me not in definition.allow
-    if options := (_new_addresses(definition) + (" --clear allow" if is_barred else "")).strip():
-        can_join = options == "--clear allow" and definition.allow != (NOBODY,)
+    addresses = _new_addresses(definition)
+    if options := (addresses + (" --clear allow" if is_barred else "")).strip():
+        can_join = not addresses and definition.allow != (NOBODY,)
         joining = "let one of its allowed nodes join, or " if can_join else ""
         yield f"{joining}run `totemctl service set {name} {options}`"
     fitness = view.placement(name).sightings.fitness.get(me)

@@ -4,8 +4,8 @@ from typing import Annotated, Final, Literal
 
 from totemd.admin.operation import Declaration, Field, Name, operation
 from totemd.admin.session import Session
-from totemd.client.api_tokens import ApiToken, check_support, token_list, token_revoke
-from totemd.client.errors import ConnectionLost
+from totemd.client.api_tokens import ApiToken, check_support, has_expired, token_list, token_revoke
+from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
 from totemd.client.requests import Request
 from totemd.client.versions import cluster_version
 from totemd.ids import NodeId
@@ -114,10 +114,10 @@ def revoke_token(
         revocation = Revocation(name, absent, also_revoked=created)
     try:
         session.daemon.call(request)
-    except ConnectionLost as error:
+    except ConnectionLost:
         # A token that revokes itself is disconnected before the reply.
         revokes_itself = session.identity and session.identity.name in (name, *revocation.also_revoked)
-        if not (revokes_itself and "API token" in error.reason):
+        if not (revokes_itself and _is_revoked(session)):
             raise
     if revocation.remaining:
         session.warn(
@@ -137,3 +137,14 @@ def _valid_descendants(session: Session, name: str) -> tuple[str, ...]:
         return ()
     tokens = session.daemon.call(Request("token_list", {"descendants_of": name}, token_list().decode))
     return tuple(token.name for token in tokens if token.state == "valid" and token.name != name)
+
+
+def _is_revoked(session: Session) -> bool:
+    """Return whether the daemon now refuses the session's own token for good."""
+    try:
+        session.connect()
+    except Refused as refusal:
+        return refusal.code == "security" and not has_expired(refusal)
+    except TotemdClientError:
+        return False
+    return False

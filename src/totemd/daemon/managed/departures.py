@@ -13,7 +13,7 @@ from totemd.errors import OperatorError, ServiceError
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.completion import AlreadyCompleted
-from totemd.managed.departure import CHANGING, Action, Step, loss_obstacle, next_step, read_only_advice
+from totemd.managed.departure import Action, Passing, Step, loss_obstacle, next_step, read_only_advice
 from totemd.managed.node_status import is_leaving
 from totemd.managed.removal import Removal, plan_leaving, plan_removal, removal_advice
 from totemd.naming import node_name
@@ -85,7 +85,7 @@ class Departures:
         stores = self._replicas.stores()
         reason = loss_obstacle(self._node.configuration, self._members(), stores, nodeid, is_forced=self._is_forced)
         # The stores compare their replicas after every failure. A join checks again, when they have finished.
-        if reason not in ("", CHANGING):
+        if reason and not isinstance(reason, Passing):
             raise OperatorError(f"{self._name_of(nodeid)} cannot be replaced now: {reason}")
 
     @property

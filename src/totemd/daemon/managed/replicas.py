@@ -15,7 +15,7 @@ from totemd.host.state import read_file, replace_file
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES
 from totemd.limits import STATE_FILE_BYTES_MAX
-from totemd.managed.departure import CHANGING, Stores
+from totemd.managed.departure import Passing, Stores
 from totemd.node import Node
 from totemd.wire.replicas import ReplicaSet
 
@@ -56,7 +56,7 @@ class KnownReplicas:
         """Wait for a while until `obstacle` returns "". Return its last result."""
         began = trio.current_time()
         while reason := obstacle(self._node.configuration, self.stores()):
-            if trio.current_time() - began >= (AGREEMENT_S if reason == CHANGING else PATIENCE_S):
+            if trio.current_time() - began >= (AGREEMENT_S if isinstance(reason, Passing) else PATIENCE_S):
                 break
             await trio.sleep(POLL_S)
         return reason

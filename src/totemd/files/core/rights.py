@@ -34,6 +34,8 @@ The limit exists because all replicas are blocked while they apply the transacti
 
 AUTHOR_PREFIX: Final = "by:"
 """A change carries its author as a last group name, which older replicas can decode. No real group has a colon."""
+TOKEN_AUTHOR: Final = "token "
+"""The stored author of an API token's change begins with this. Runners of all releases rely on it."""
 
 
 @record

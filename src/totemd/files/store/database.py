@@ -199,9 +199,11 @@ class Database:
 
     def failure(self, error: Exception) -> MachineError:
         """Convert an error that makes the replica unusable into a MachineError for the operator."""
-        if isinstance(error, sqlite3.OperationalError) and "locked" in str(error):
+        # The low byte is SQLite's primary result code.
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+        if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
             return MachineError(f"{self.path}: in use by another totemd-files process; only one may open this database")
-        if isinstance(error, OSError) or (isinstance(error, sqlite3.OperationalError) and "full" in str(error)):
+        if isinstance(error, OSError) or code == sqlite3.SQLITE_FULL:
             return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
         return DamagedFile(f"{self.path} is damaged: {error}", str(self.path))
 

@@ -27,7 +27,7 @@ from totemd.files.core.operations import (
     Withdraw,
 )
 from totemd.files.core.pending import Writer
-from totemd.files.core.rights import AUTHOR_PREFIX, Caller, allowed, targets_of
+from totemd.files.core.rights import AUTHOR_PREFIX, TOKEN_AUTHOR, Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
@@ -404,7 +404,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
     def _author(self, caller: Caller) -> str:
         who = caller.user
         if self._token is not None:
-            who = f"token {self._token.name}"
+            who = TOKEN_AUTHOR + self._token.name
         elif self._role == MOUNT_ROLE and caller is self._caller:
             # The mount checks permissions itself when it saves a file, which several users may have written.
             who = "the mount"

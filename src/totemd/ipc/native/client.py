@@ -122,11 +122,13 @@ class Client:
         except BadFrame as error:
             self.refuse(ident, "too_big", f"the daemon cannot send its reply to this request: {error}")
 
-    def refuse(self, ident: int, code: str, message: str, *, incomplete: bool = False) -> None:
+    def refuse(self, ident: int, code: str, message: str, *, incomplete: bool = False, detail: str = "") -> None:
         """Send an error reply to the request with the id `ident`."""
         error: dict[str, object] = {"code": code, "message": message}
         if incomplete:
             error["incomplete"] = True
+        if detail:
+            error["detail"] = detail
         self._send({"id": ident, "error": error})
 
     def begin_later(self, ident: int) -> None:
@@ -153,10 +155,10 @@ class Client:
         self._deferred.pop(ident, None)
         self.answer(ident, value)
 
-    def refuse_later(self, ident: int, code: Code, message: str, *, incomplete: bool = False) -> None:
+    def refuse_later(self, ident: int, code: Code, message: str, *, incomplete: bool = False, detail: str = "") -> None:
         """Complete the long-running request with the id `ident` by sending an error reply."""
         self._deferred.pop(ident, None)
-        self.refuse(ident, _CODE_WORDS[code], message, incomplete=incomplete)
+        self.refuse(ident, _CODE_WORDS[code], message, incomplete=incomplete, detail=detail)
 
     def check_subscription(self, ident: int) -> None:
         """Check that the request with the id `ident` may create a subscription. Raise BadRequest if the id is 0, and

@@ -256,7 +256,7 @@ class Session(Client):
                 if quiet:
                     return False
                 self._owes_ready = True
-            self.refuse_later(ident, error.code, str(error))
+            self.refuse_later(ident, error.code, str(error), detail=error.detail)
             return True
         except BadRequest as invalid:
             self.refuse(ident, "bad_request", str(invalid))
