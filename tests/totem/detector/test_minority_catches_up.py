@@ -8,8 +8,11 @@ import pytest
 
 from markers import slow
 from totemd.sim.history import Configured, Delivered, QuorumChanged
-from totemd.wire.packets import PacketType, decode_packet
+from totemd.totem.detector.state import NoVoting
+from totemd.wire.packets import Mcast, OrfToken, PacketType, decode_packet
 from worlds.detector_world import events, formed, links_of, stall
+from worlds.scripted_membership import NEW, leased_node
+from worlds.scripted_ring import mcast
 
 
 @pytest.mark.parametrize("seed", [*range(3), *slow(*range(3, 40))])
@@ -119,3 +122,40 @@ def test_a_daemon_that_stalls_beyond_its_lease(seed):
             found = [event for event in found if event.time not in recoveries]
         assert found == []
     world.check()
+
+
+def test_a_node_whose_lease_has_ended_neither_takes_nor_sends_messages_for_one_lease():
+    node = leased_node(token_for_libcpg=True)
+    core = node.core
+    core.detector.use_voting(VotesOfThree())
+    node.ring.synchronized()
+    node.ring.set_serves_libcpg(True)
+    lease_s = core.detector.timing.lease_s
+    node.send()
+    node.now += 2 * lease_s
+    node.ring.check_lease(node.now)
+    assert not core.detector.voting.claims_quorum()
+    ended_at = node.now
+    message = mcast(core.ordering.high + 1, ring=NEW)
+
+    # The ring goes on, but the node's quorum does not return.
+    for after_s, is_held in ((0, True), (0.99 * lease_s, True), (lease_s, False)):
+        node.now = ended_at + after_s
+        node.ring.receive(message, node.now)
+        node.ring.receive(node.token(), node.now)
+        assert node.packets(OrfToken)
+        assert len(node.packets(Mcast)) == (0 if is_held else 1)
+        assert len(node.delivered) == (0 if is_held else 2)
+
+
+class VotesOfThree(NoVoting):
+    """Loses quorum with the grants of both peers, and never regains it."""
+
+    is_quorate = True
+
+    def claims_quorum(self):
+        return self.is_quorate
+
+    def count_only(self, granted, withheld):
+        if granted is not None and len(granted) < 2:
+            self.is_quorate = False
