@@ -86,6 +86,16 @@ async def test_a_full_witness_needs_little_memory(witness, nursery, build, limit
     assert peak_kib < limit_mib * 1024
 
 
+async def test_the_first_login_waits_for_no_import(tmp_path, nursery):
+    witness = Witness(tmp_path)
+    witness.environment["PYTHONPROFILEIMPORTTIME"] = "1"
+    with witness:
+        one, _ = new_cluster(witness, nursery)
+        before = witness.log.read_text().count("import time:")
+        assert await one.ask() is Result.OK
+        assert witness.log.read_text().count("import time:") == before > 0
+
+
 async def test_the_holder_survives_a_crash_and_the_client_reconnects(witness, nursery):
     one, two = new_cluster(witness, nursery)
     assert [await one.ask(), await one.ask(Action.CLAIM)] == [Result.OK] * 2

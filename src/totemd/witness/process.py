@@ -21,7 +21,7 @@ from totemd.host.core_files import disable_core_dumps
 from totemd.host.listener import Listener
 from totemd.host.service_manager import WATCHDOG_SHARE, notify_service_manager, watchdog_period_s
 from totemd.witness.control import SOCKET_NAME, answer_command
-from totemd.witness.server import Server, listen
+from totemd.witness.server import Server, listen, prepare_logins
 from totemd.witness.storage import Storage
 
 CERTIFICATE_FILE: Final = "certificate.pem"
@@ -36,6 +36,7 @@ def serve(arguments: Namespace) -> int:
     # The socket's lock also keeps a second server from using the same records.
     with closing(Listener(directory / SOCKET_NAME, 0o600, option="--state-dir")) as control:
         context, fingerprint = _certificate(directory)
+        prepare_logins()
         storage = Storage(directory, _log)
         server = Server(storage, context, fingerprint, _log)
 

@@ -16,6 +16,7 @@ from typing import Final
 from totemd import __version__
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.tls_frames import receive_frame
+from totemd.managed.identity import new_identity
 from totemd.managed.join.authentication import IdentityVerifier
 from totemd.managed.join.messages import FIRST_MAX, Proof, WitnessLogin, decode, encode, framed
 from totemd.record import replace
@@ -49,6 +50,12 @@ def listen(address: str | None, port: int) -> socket.socket:
         ) from error
     listener.setblocking(False)
     return listener
+
+
+def prepare_logins() -> None:
+    """Make one challenge and discard it, so that no node's login has to wait while the cryptography library loads."""
+    identity = new_identity(os.urandom)
+    IdentityVerifier(b"", identity.uuid, identity.public_key, os.urandom).question()
 
 
 class Server:
