@@ -118,11 +118,11 @@ def test_a_leave_counts_unless_it_is_from_an_outsider_or_an_earlier_incarnation(
         assert node.core.membership.leavers == ({3} if is_noted else set())
 
 
-def test_a_leave_but_no_will_takes_along_the_members_that_it_omits():
+def test_a_leave_that_lists_its_receiver_but_no_will_takes_along_the_members_that_it_omits():
     for state, listed, is_will in product(STATES[:2], subsets([1, 2, 4]), BOTH):
         node = node_in(state, 5)
         node.receive(leave(3, [*listed, 5], is_will=is_will))
-        omitted = set() if is_will else {1, 4}.difference(listed)
+        omitted = set() if is_will or 2 not in listed else {1, 4}.difference(listed)
         # Nodes that have committed meanwhile would ignore the old ring's number.
         (told,) = node.packets(Join)
         assert (set(told.failed_list), told.ring_seq) == ({3, *omitted}, NEW.seq if state is State.GATHER else RING.seq)
@@ -131,6 +131,17 @@ def test_a_leave_but_no_will_takes_along_the_members_that_it_omits():
             assert {peer for peer in node.peers if gather.is_late(node.core, peer, RING.seq + step)} == late
         node.wait(TICK_S)
         assert not any(gather.is_late(node.core, peer, 0) for peer in node.peers)
+
+
+def test_a_unilateral_leave_omits_only_the_nodes_that_have_left_or_crashed():
+    for is_unilateral in BOTH:
+        node = leased_node(6)
+        node.receive(leave(3, (1, 2, 4, 5, 6), seq=NEW.seq), leave(4, (1, 2, 5, 6), seq=NEW.seq + 4, is_will=True))
+        gather.give_up(node.core, Cause(CauseKind.SILENT, (5,)), unilateral=is_unilateral)
+        node.sent.clear()
+        node.ring.leave(node.now)
+        (told,) = node.packets(Join)
+        assert set(told.proc_list) == ({1, 5, 6} if is_unilateral else {1, 6})
 
 
 def test_packets_that_a_leave_has_overtaken_do_not_bring_its_node_back():

@@ -91,9 +91,10 @@ class ConsensusMachine(RuleBasedStateMachine):
             if self.me in failed:
                 self.failed |= {sender} - {self.me}
             elif sender in self.memb:
-                lost = ((self.memb - proc if leave else failed) & self.proc) - {self.me}
+                omits = leave and self.me in proc
+                lost = ((self.memb - proc if omits else failed) & self.proc) - {self.me}
                 self.failed |= lost
-                for nodeid in lost if leave else ():
+                for nodeid in lost if omits else ():
                     self.farewells[nodeid] = self.farewells.get(nodeid) or self.core.membership.ring.seq + 1
         changed = before != (self.proc, self.failed)
         if changed:

@@ -22,6 +22,7 @@ from worlds.detector_world import (
     form_anew,
     formed,
     just_formed,
+    links_of,
     lost_quorum,
     power_off,
     quorum_reported_by,
@@ -493,3 +494,17 @@ def test_a_token_that_overtakes_a_message_shows_progress_only_once():
         now += 0.001
         detector.note_progress(now, aru, seq, detector.timing.rest_s)
         assert (detector.progress_at == now) is is_progress
+
+
+@pytest.mark.parametrize("seed", [1, 3])
+def test_a_leave_from_the_ring_of_a_minority_does_not_split_the_majority(seed):
+    world = formed(5, seed)
+    began = world.now
+    minority = {4, 5}
+    world.network.blocked = links_of(world, minority, "both")
+    assert world.run(5, lambda: set(world.lives[5].node.ring.members) == minority)
+    assert not world.lives[1].node.ring.core.membership.failed
+    world.network.blocked = frozenset()
+    world.leave(5)
+    world.run(3)
+    assert lost_quorum(world, began) == minority

@@ -456,8 +456,9 @@ def _merge(core: Core, join: Join) -> None:
     elif sender in membership.memb or (join.flags & JOIN_QUORATE and not admission.is_strict(core)):
         # Only a member knows which nodes of the old ring have failed. An outside node's failed list is about another
         # ring, but a quorate ring decides which nodes it admits. A leave lists only its sender as failed and omits
-        # other failed nodes; a last will may know less than we do.
-        leaves_out = join.is_leave and not join.is_will
+        # other failed nodes; a last will may know less than we do. A leave that omits us too comes from the other side
+        # of a split, whose view says nothing about ours.
+        leaves_out = join.is_leave and not join.is_will and core.me in join.proc_list
         gone = set(membership.memb).difference(join.proc_list) if leaves_out else join.failed_list
         for nodeid in gone:
             if nodeid != core.me and nodeid in membership.proc:
