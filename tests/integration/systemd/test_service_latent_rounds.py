@@ -30,5 +30,6 @@ def test_a_prediction_comes_true_and_the_fault_leaves_no_trace(fault, event, pre
 
 def test_a_unit_passes_to_another_service_while_it_stops(tmp_path):
     tally = Tally()
-    play(draw(0, [], ["pass-by-import-while-stopping"] * 2), WORK_TREE, tally, evidence=tmp_path)
+    # The other service is on the same node, and then on another.
+    play(draw(6, [], ["pass-by-import-while-stopping"] * 2), WORK_TREE, tally, evidence=tmp_path)
     assert tally.confirmed["ended wait"] == 2

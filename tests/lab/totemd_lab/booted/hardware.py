@@ -79,7 +79,8 @@ class Hardware:
     def protect(self, directories: Sequence[str], *, is_protected: bool = True) -> None:
         """Make all writes below the host's `directories` fail, even to open files; or let them work again."""
         paths = [f"{self.root}/upper{directory}" for directory in directories]
-        command = ["chattr", "-R", "+i" if is_protected else "-i", *paths]
+        # Links and sockets have no such flag.
+        command = ["find", *paths, "-type", "d,f", "-exec", "chattr", "+i" if is_protected else "-i", "{}", "+"]
         # A temporary file may vanish during the first pass.
         run(self._holder, command, check=False)
         run(self._holder, command)

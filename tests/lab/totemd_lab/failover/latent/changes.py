@@ -20,9 +20,7 @@ SLOW = "slow.service"
 UNITS = {SLOW: f"{DAEMON}ExecStartPre=sleep 6\nExecStop=sleep 8\n", "kept.service": DAEMON, "idle.service": DAEMON}
 PHASES = {"starting": "activating", "stopping": "deactivating"}
 
-_BEFORE = {"giver": ["kept.service", SLOW], "taker": ["idle.service"]}
-_PASSED = {"giver": ["kept.service"], "taker": ["idle.service", SLOW]}
-_REMOVED = {"taker": ["idle.service"]}
+_SERVICES = {"left", "right"}
 
 
 class Redefinition:
@@ -32,25 +30,33 @@ class Redefinition:
         self._judge = judge
         self._random = random
         self._owner = random.choice(NAMES)
-        self._homes = {"giver": self._owner, "taker": random.choice((self._owner, *NAMES))}
+        taker_home = random.choice((self._owner, *NAMES))
         self._desk = judge.site.node(random.choice(NAMES))
         """The host on which the commands are typed."""
+        # The order of the names may decide between two services that want one unit.
+        self._giver, self._taker = random.sample(sorted(_SERVICES), 2)
+        self._homes = {self._giver: self._owner, self._taker: taker_home}
+        self._before = {self._giver: ["kept.service", SLOW], self._taker: ["idle.service"]}
+        self._passed = {self._giver: ["kept.service"], self._taker: ["idle.service", SLOW]}
 
     def play(self, event: str) -> None:
         judge = self._judge
         change, _, phase = event.partition("-while-")
         first = judge.latest_sample()
         with judge.undisturbed(judge.services):
-            self._must(f"service apply {self._file(_BEFORE)}")
+            self._must(f"service apply {self._file(self._before)}")
             self._must("files backup /lab/out/before.tar")
             trigger = self._begin(phase)
             status, output = self._desk.run("totemctl", *CHANGES[change](self).split(), timeout_s=60)
-            print(f"[{time.monotonic():.1f}] {event}: {self._homes}, after `{trigger}`: status {status}", flush=True)
+            print(
+                f"[{time.monotonic():.1f}] {event}: giver and taker {self._homes}, after `{trigger}`: status {status}",
+                flush=True,
+            )
             if status not in (0, 1) or (status and change.endswith("import")):
                 raise Violation("command failed", f"{change}: status {status}: {output}")
             judge.insist(self._unfinished)
             judge.tally.confirmed["refused change" if status else "ended wait"] += 1
-            for name in _BEFORE.keys() & judge.reading.services.keys():
+            for name in _SERVICES & judge.reading.services.keys():
                 self._must(f"service remove {name} --timeout 60")
             judge.insist(self._unfinished)
         for unit in UNITS:
@@ -64,9 +70,9 @@ class Redefinition:
     def _begin(self, phase: str) -> str:
         """Bring the slow unit into a phase. Return the command that did so."""
         standby = self._random.choice(others(self._owner))
-        triggers = ["service restart giver", f"service move giver {standby}"]
+        triggers = [f"service restart {self._giver}", f"service move {self._giver} {standby}"]
         if phase == "stopping":
-            triggers += ["service stop giver"] * 2
+            triggers += [f"service stop {self._giver}"] * 2
         trigger = self._random.choice(triggers)
         self._must(f"{trigger} --no-wait")
         hosts = [self._judge.site.node(name) for name in (self._owner, standby)]
@@ -82,7 +88,7 @@ class Redefinition:
         """Complain unless exactly the units of the started services run, and the status says where."""
         reading = self._judge.read()
         expected = set()
-        for name in _BEFORE.keys() & reading.services.keys():
+        for name in _SERVICES & reading.services.keys():
             definition = reading.services[name]["definition"]
             if reading.state(name) != ("running" if definition["started"] else "stopped"):
                 return "endless wait", f"{name} is still {reading.state(name)}"
@@ -107,7 +113,7 @@ class Redefinition:
             for member in before:
                 directory, _, name = member.name.rpartition("/")
                 content = before.extractfile(member) if member.isfile() else None
-                if content and directory.endswith("totemd-services/definitions") and name in _BEFORE:
+                if content and directory.endswith("totemd-services/definitions") and name in _SERVICES:
                     if name not in units:
                         continue
                     definition = json.load(content)
@@ -119,19 +125,22 @@ class Redefinition:
         return "files import --replace /lab/out/after.tar"
 
     def pass_by_apply(self) -> str:
-        return f"service apply {self._file(_PASSED)} --no-wait"
+        return f"service apply {self._file(self._passed)} --no-wait"
 
     def pass_by_import(self) -> str:
-        return self._import(_PASSED)
+        return self._import(self._passed)
 
     def drop_unit(self) -> str:
-        return "service set giver --unit kept.service --no-wait"
+        return f"service set {self._giver} --unit kept.service --no-wait"
 
     def remove(self) -> str:
-        return "service remove giver --timeout 60"
+        return f"service remove {self._giver} --timeout 60"
 
     def remove_by_import(self) -> str:
-        return self._import(_REMOVED)
+        return self._import({self._taker: ["idle.service"]})
+
+    def merge_by_import(self) -> str:
+        return self._import({self._taker: ["idle.service", "kept.service", SLOW]})
 
 
 CHANGES: dict[str, Callable[[Redefinition], str]] = {
@@ -140,5 +149,6 @@ CHANGES: dict[str, Callable[[Redefinition], str]] = {
     "drop-unit": Redefinition.drop_unit,
     "remove": Redefinition.remove,
     "remove-by-import": Redefinition.remove_by_import,
+    "merge-by-import": Redefinition.merge_by_import,
 }
 EVENTS = [f"{change}-while-{phase}" for change in CHANGES for phase in PHASES]

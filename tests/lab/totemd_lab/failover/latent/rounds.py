@@ -23,6 +23,7 @@ HELP = (
 )
 
 _FAULTS_IN_A_ROUND = 3
+_CHANGES_IN_A_ROUND = 2
 _USUAL_EVENTS = ("power-cut", "power-cut", "power-cut", "drain", "drain", "move", "add", "standby-power-cut")
 _CHECKS = ("", "--check tcp://127.0.0.1:{port}", "--check tcp://{ip}:{port}")
 
@@ -42,7 +43,7 @@ class Round:
 def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> Round:
     """Draw a round. `chosen` faults and `events` replace what the seed would choose. Raises ValueError.
 
-    Three successive seeds share all kinds of fault, and ten all changes of definitions.
+    Three successive seeds share all kinds of fault, and six all changes of definitions.
     """
     random = Random(seed)
     # The first two share a host, so that one failure moves both.
@@ -54,7 +55,7 @@ def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> R
     steps = [event for event in events if event in STEPS]
     redefinitions = [event for event in events if event not in STEPS]
     if not (chosen or events):
-        redefinitions = [Random(seed // 10).sample(changes.EVENTS, len(changes.EVENTS))[seed % len(changes.EVENTS)]]
+        redefinitions = _share(changes.EVENTS, seed, _CHANGES_IN_A_ROUND)
     if not chosen and (steps or not events):
         chosen = _draw_kinds(seed, random)
     episodes = []
@@ -64,11 +65,16 @@ def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> R
     return Round(seed, services, episodes + [("", event) for event in redefinitions])
 
 
+def _share(names: list[str], seed: int, count: int) -> list[str]:
+    """Deal the names to successive seeds, `count` to each."""
+    shares = len(names) // count
+    return Random(seed // shares).sample(names, len(names))[seed % shares :: shares]
+
+
 def _draw_kinds(seed: int, random: Random) -> list[str]:
     kinds = [*faults.KINDS]
-    shares = len(kinds) // _FAULTS_IN_A_ROUND
     names = []
-    for kind in Random(seed // shares).sample(kinds, len(kinds))[seed % shares :: shares]:
+    for kind in _share(kinds, seed, _FAULTS_IN_A_ROUND):
         names.append(random.choice((kind, f"{kind}+{random.choice(kinds)}")))
     return names
 
