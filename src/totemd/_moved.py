@@ -272,7 +272,6 @@ MOVED_MODULES = {
     "ha.runner.lifecycle.mount_watch": "ha.runner.watches.mount_watch",
     "ha.runner.lifecycle.payloads": "ha.runner.watches.payloads",
     "ha.runner.lifecycle.presence": "ha.runner.activation.presence",
-    "ha.runner.lifecycle.reading": "ha.runner.watches.reading",
     "ha.runner.lifecycle.shared_mount": "ha.runner.watches.shared_mount",
     "ha.runner.lifecycle.stall_watch": "ha.runner.watches.stall_watch",
     "ha.runner.lifecycle.stopping": "ha.runner.activation.stopping",
@@ -1092,6 +1091,7 @@ MOVED_NAMES = {
         "ha.core.local.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S",
     },
     "ownership.states": {"ha.core.ports": "Stop"},
+    "ha.mounts.table": {"host.mounts": "device_text unescape"},
     "ha.runner.addresses": {"ha.runner.floating": "EXPIRY_DELAY_S"},
     "ha.runner.deadman": {
         "ha.runner.enforcer": "KILL_ROUNDS KILL_ROUND_S WATCHDOG_LATE_S",
@@ -1108,9 +1108,11 @@ MOVED_NAMES = {
     "ha.runner.workload": {
         "ha.runner.activation.stopping": "KILL_AGAIN_S",
         "ha.runner.monitor": "RETRY_S",
-        "ha.runner.process": "WATCHDOG_RECHECK_S",
+        "ha.runner.activation.standing_by": "PAYLOAD_POLL_S",
+        "ha.runner.activation.supervising": "BIND_WAIT_S ESCAPE_CHECK_S",
         "ha.runner.unit_group": "KILL_WAIT_S",
     },
+    "ha.storage.drbd.watch": {"ha.runner.watches.drbd_watch": "POLL_S"},
     "host.addresses": {
         "ha.runner.floating": "FOREVER",
         "host.netlink": "IFA_ADDRESS IFA_CACHEINFO IFA_FLAGS IFA_F_NODAD IFA_F_NOPREFIXROUTE IFA_LOCAL NLMSG_DONE "

@@ -11,15 +11,22 @@ from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
 from totemd.firewall.endpoints import CutOff
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.placing.plan import MemoryShortage
-from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning
+from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning, shown_conditions
 from worlds.noting import HistoryWorld
 
 PASSED = passed("works")
 STORE = StoreStatus(True, "", "", False, 1, 1, (), "", 0.001, 1)
 STATUS, NODES = HistoryWorld().seen(1)
 DEFINITION = Definition(Resources(("nginx.service",)))
+
+
+def warned(kind, text="silence"):
+    """Return the fields of a node that has this warning."""
+    conditions = shown_conditions([Condition(kind, "192.0.2.9", text)] if kind else [], ())
+    return {"conditions": conditions, "warnings": tuple(ServiceWarning(one.id, text, False) for one in conditions)}
 
 
 def service(state="running", name="web", no_takeover="", allow=(), **standby):
@@ -63,8 +70,11 @@ def test_only_a_running_or_stopped_service_is_healthy(state):
         (measured(service(), maintenance=True), "maintenance is on"),
         (measured(service(no_takeover="two_node")), "no automatic takeover because two_node"),
         (measured(service(problem="no unit")), "cannot run on ling: no unit"),
-        (measured(service(warning="enabled")), "on ling: enabled"),
-        (measured(replace(service(), nodes=(NodeFitness(1, "a", "", "x"), NodeFitness(2, "b", "", "x")))), "a, b: x"),
+        (measured(service(**warned("any", "enabled"))), "on ling: enabled"),
+        (
+            measured(replace(service(), nodes=tuple(NodeFitness(1, name, "", **warned("any", "x")) for name in "ab"))),
+            "a, b: x",
+        ),
         (measured(service(failures=1, last_failure="exit 1")), "on ling: exit 1"),
         (measured(service(problem="drained"), drained=(2,)), ""),
         (measured(service(problem="drained", no_takeover="alone"), drained=(2,)), "because alone"),
@@ -83,11 +93,8 @@ def test_risks_to_a_failover_are_warnings(seen, warning):
 @pytest.mark.parametrize("third", ["", "same", "cut-off"])
 @pytest.mark.parametrize("has_gateway", [False, True])
 def test_a_service_that_no_standby_reaches_is_critical_if_the_owner_or_the_gateway_answers(kind, third, has_gateway):
-    def warned(kind):
-        return (ServiceWarning(f"{kind}:192.0.2.9", "silence", False),) if kind else ()
-
-    web = service(warnings=warned(kind), reaches_gateway=has_gateway)
-    other = NodeFitness(3, "tope", "", warnings=warned(kind if third == "same" else third))
+    web = service(reaches_gateway=has_gateway, **warned(kind))
+    other = NodeFitness(3, "tope", "", **warned(kind if third == "same" else third))
     results = evaluate(measured(replace(web, nodes=(*web.nodes, other))))
     is_on_network = has_gateway or kind == "unreachable"
     assert verdict(results) is (Verdict.CRITICAL if is_on_network and third else Verdict.WARNING)

@@ -15,7 +15,7 @@ def lacking(*others, **properties):
         scope.members[unit.name] = Member(unit, "", Role.WORKER)
     scope.listed.append("a.service")
     scope.start_order = list(reversed(scope.members))
-    return [caveat.id.removeprefix("missing:") for caveat in audit({"a": scope})["a"].caveats]
+    return [caveat.id.removeprefix("missing:") for caveat in audit({"a": scope})["a"]]
 
 
 def command(path, optional=False):

@@ -12,8 +12,8 @@ from totemd.ha.core.local.check_times import IoCounters, Progress, Standbys, Sta
 from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner import checks, monitor, review
+from totemd.ha.runner.activation.supervising import Overseer
 from totemd.ha.runner.systemd import UnitState
-from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ha.settings import BLANK, with_values
 from totemd.releases import Release
 
@@ -231,8 +231,9 @@ def test_a_unit_that_was_killed_in_its_stop_gets_time_to_recover(ending, expecte
     state.update("active", "running", False)
     state.update(ending, "dead", False)
     history = after_failed_check(0)
-    group = SimpleNamespace(states={"a.service": state})
-    SystemdWorkload._classify_start(SimpleNamespace(_group=group, _starts=history, _has_new_token=False, _culprits=()))
+    parts = SimpleNamespace(units=SimpleNamespace(states={"a.service": state}))
+    parts.environment = SimpleNamespace(has_new_token=False)
+    Overseer.note_start(SimpleNamespace(_parts=parts, history=history, culprits=()))
     assert patience_s(history) == expected_s
 
 

@@ -12,13 +12,17 @@ import trio
 import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
+from watching import Watching, scope_of, watched
 
 from totemd.client.errors import Refused
 from totemd.diagnosis.health import service_checks
 from totemd.errors import OperatorError
 from totemd.ha import programs
+from totemd.ha.core.model.observation import CLEAR
 from totemd.ha.definitions import Unsafe
-from totemd.ha.status import ServiceWarning
+from totemd.ha.runner.sources import source
+from totemd.ha.runner.watches.drbd_watch import DrbdWatch
+from totemd.ha.status import shown_conditions
 from totemd.ha.storage.drbd import commands, core, dropping, resource, settings, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
 from totemd.wire import epochs
@@ -233,16 +237,16 @@ def test_a_host_without_the_resource_or_with_version_9_cannot_run_it(tools):
 
 def test_a_standby_is_promoted_only_while_it_is_current(tools, ledger, poll):
     tools.become(STANDBY)
-    assert "yet to be confirmed" in poll(0).problem
+    assert "yet to be confirmed" in poll(0).veto
     peer_records(ledger, alone=False)
-    assert poll(1) == ("", [])
+    assert poll(1) == CLEAR
     tools.become(CUT_OFF)
     with pytest.raises(OperatorError, match="only the cluster may promote"):
         commands.main("fence-peer", tools.name)
     peer_records(ledger, alone=True)
-    problem, warnings = poll(2)
-    assert "only the disk of peer is current" in problem
-    assert "no connection" in warnings[-1].text
+    seen = poll(2)
+    assert "only the disk of peer is current" in seen.veto
+    assert "no connection" in seen.warnings[-1].text
     with pytest.raises(OperatorError, match="only the disk of peer"):
         commands.main("start", tools.name)
     assert not tools.changes
@@ -261,7 +265,7 @@ def test_a_disk_that_was_outdated_does_not_become_current_beside_a_diskless_peer
     states = STANDBY, CUT_OFF.replace("UpToDate", "Outdated"), "Connected Secondary/Secondary UpToDate/Diskless r"
     for state in (*states, CUT_OFF):
         tools.become(state)
-        assert bool(poll(0).problem) == (state != STANDBY)
+        assert bool(poll(0).veto) == (state != STANDBY)
 
 
 @pytest.mark.parametrize("lasted_s", [30, 30.5])
@@ -269,8 +273,8 @@ def test_a_connection_without_data_counts_only_once_it_has_lasted(tools, ledger,
     peer_records(ledger, alone=False)
     for now, state in [(1, STANDBY), (9, CUT_OFF), (10, STANDBY), (11, STANDBY), (39.5, STANDBY)]:
         tools.become(state, received=0)
-        assert poll(now).problem
-    assert not poll(10 + lasted_s).problem
+        assert poll(now).veto
+    assert not poll(10 + lasted_s).veto
 
 
 def test_a_dropped_standby_may_return_after_its_pause(tools, poll):
@@ -321,13 +325,13 @@ def test_the_record_is_renewed_in_each_epoch_and_void_after_a_recovery(tools, le
     assert ledger.read()[0] == stored
     assert ledger.read()[1] > version
     tools.become(CUT_OFF)
-    assert not poll(2).problem
+    assert not poll(2).veto
     store.version = epochs.beyond_lost(store.version, 0)
-    assert "may be outdated" in poll(3).problem
+    assert "may be outdated" in poll(3).veto
 
 
 def kinds(findings):
-    return {warning.id.partition(":")[0] for warning in findings.warnings}
+    return {warning.kind for warning in findings.warnings}
 
 
 def verify(tools, state=IN_SYNC):
@@ -360,7 +364,7 @@ def test_differences_stay_through_a_move_until_the_owner_is_told_to_keep_its_dis
     verify(tools, STANDBY)
     for now in (0, 30, 60):
         assert kinds(poll(now)) == {"differences"}
-        assert not poll(now).problem
+        assert not poll(now).veto
     for state, refusal in [
         (STANDBY, "does not run here"),
         (IN_SYNC.replace("Connected", "VerifyS"), "has not ended"),
@@ -377,7 +381,7 @@ def test_differences_stay_through_a_move_until_the_owner_is_told_to_keep_its_dis
     tools.become(APART, marked=4)
     assert kinds(poll(121)) == {"replication"}
     resync(tools)
-    assert poll(122) == ("", [])
+    assert poll(122) == CLEAR
     commands.main("keep", tools.name)
     assert tools.changes == ["disconnect", "connect"]
 
@@ -437,7 +441,7 @@ def test_a_resync_that_nobody_chose_is_reported_until_it_is_accepted(tools, stor
     assert ["overwritten" in text for text in first.differences.news] == [False, True]
     assert kinds(poll(2)) == {"overwritten"}
     commands.main("keep", tools.name)
-    assert poll(3) == ("", [])
+    assert poll(3) == CLEAR
     assert not tools.changes
     verify(tools)
     assert kinds(poll(4)) == {"differences"}
@@ -446,7 +450,7 @@ def test_a_resync_that_nobody_chose_is_reported_until_it_is_accepted(tools, stor
 def test_a_primary_whose_fencing_is_turned_off_records_that_it_is_alone(tools, ledger, poll):
     poll(0)
     tools.disk = ""
-    assert "runs without" in poll(watch.EXAMINE_S).problem
+    assert "runs without" in poll(watch.EXAMINE_S).veto
     assert ledger.read()[0].alone
     commands.main("stop", tools.name)
     poll(watch.EXAMINE_S)
@@ -570,7 +574,7 @@ def test_the_watch_keeps_the_last_record_while_the_store_fails(tools, store, led
     peer_records(ledger, alone=True)
     poll(0)
     store.faults = fail
-    assert "only the disk of peer" in poll(1).problem
+    assert "only the disk of peer" in poll(1).veto
 
 
 def test_a_record_counts_as_missing_if_it_is_invalid_but_outlasts_a_recovery_if_its_host_was_ahead(store, ledger):
@@ -592,17 +596,17 @@ def test_a_host_whose_tools_fail_is_not_ready_and_repairs_nothing(tools, poll, s
     poll(0)
     tools.become("StandAlone Primary/Unknown UpToDate/Outdated r")
     tools.outputs[subcommand] = output
-    assert poll(1).problem
-    assert poll(100).problem
+    assert poll(1).veto
+    assert poll(100).veto
     assert not tools.changes
 
 
 def test_an_unreadable_file_neither_gives_up_the_peers_disk_nor_hides_unsafe_settings(tools, ledger, poll):
     tools.outputs["dump-xml"] = None
-    assert "a scripted failure" in poll(0).problem
+    assert "a scripted failure" in poll(0).veto
     assert not ledger.read()[0].alone
     tools.net += "\nallow-two-primaries;"
-    assert "set `net { allow-two-primaries no; }`" in poll(1).problem
+    assert "set `net { allow-two-primaries no; }`" in poll(1).veto
     assert ledger.read()[0].alone
 
 
@@ -660,9 +664,9 @@ def test_a_look_is_repeated_while_the_state_changes_under_it(tools, monkeypatch,
 def test_a_resource_that_was_down_is_neither_unbroken_nor_mirrored(tools, poll, state):
     poll(0)
     resource.PROC.unlink()
-    assert "is not up" in poll(1).problem
+    assert "is not up" in poll(1).veto
     tools.become(state)
-    assert poll(2).problem
+    assert poll(2).veto
     assert tools.changes == ([] if state == CUT_OFF else ["disconnect --force"])
 
 
@@ -720,7 +724,7 @@ def test_the_only_current_disk_stays_apart_from_a_peer_that_drbd_prefers(tools, 
     findings = poll(watch.REPAIR_S)
     assert tools.changes == ([] if is_kept_apart else ["connect"])
     assert ("drbdadm invalidate" in findings.warnings[0].text) == is_kept_apart
-    assert (findings.warnings[0].id.partition(":")[0] in service_checks._HARMS) == is_kept_apart
+    assert (findings.warnings[0].kind in service_checks._HARMS) == is_kept_apart
 
 
 @pytest.mark.parametrize(("ending", "waits_s"), [("", 60), (" exit code 1 (0x100)", 20)])
@@ -758,7 +762,7 @@ def test_a_resource_is_brought_up_only_after_a_boot_without_its_address(tools, p
     """[DRBD-11]"""
     tools.unit = f"ExecMainStatus={status}\nActiveState={state}\n"
     resource.PROC.unlink()
-    assert "is not up" in poll(0).problem
+    assert "is not up" in poll(0).veto
     assert not tools.changes
     poll(20)
     tools.become(APART.replace("Primary", "Secondary"))
@@ -782,7 +786,7 @@ def test_a_write_that_the_standby_rejects_just_before_a_demotion_is_not_taken_fo
         tools.become("Connected Secondary/Secondary UpToDate/UpToDate r", marked=4)
     else:
         tools.become("Connected Secondary/Secondary UpToDate/Failed r", marked=4)
-    assert not poll(2).problem
+    assert not poll(2).veto
     assert ledger.read()[0].alone
 
 
@@ -790,18 +794,18 @@ def test_a_standby_that_returns_with_marks_is_not_promoted(tools, ledger, poll):
     peer_records(ledger, alone=False)
     for state in ("Connected Secondary/Secondary UpToDate/UpToDate r", CUT_OFF):
         tools.become(state, marked=4)
-        assert "may be outdated" in poll(0).problem
+        assert "may be outdated" in poll(0).veto
 
 
 def test_differences_reach_health_and_are_noted_once(tools):
     notes = []
-    service = watch.ServiceWatch(lambda: None, print, notes.append)
+    service = DrbdWatch(frozenset, print, notes.append)
+    service.follow([f"ha-drbd@{tools.name}.service"])
     for step in (verify, resync):
         step(tools)
         for _ in range(2):
-            service._publish(service._poll([tools.name]))
-        warnings = [ServiceWarning(warning.id, warning.text, False) for warning in service.warnings]
-        node = SimpleNamespace(nodeid=1, warnings=warnings)
+            conditions = trio.run(service.examine, watched())
+        node = SimpleNamespace(nodeid=1, conditions=shown_conditions(conditions, ()))
         [finding] = service_checks._warnings(SimpleNamespace(name="data"), node, service_checks._HARMS)
         assert finding.code == ("services.differences" if step is verify else "services.overwritten")
         assert notes.pop() in finding.facts["text"]
@@ -810,8 +814,8 @@ def test_differences_reach_health_and_are_noted_once(tools):
 
 def test_ko_count_0_is_reported_but_stops_nothing(tools, poll):
     tools.net += "\nko-count \t0;"
-    problem, [warning] = poll(0)
-    assert not problem
+    [warning] = poll(0).conditions
+    assert warning.is_warning
     assert "ko-count 0" in warning.text
     assert commands.main("start", tools.name) == 0
 
@@ -822,7 +826,7 @@ def test_a_typo_in_another_resource_is_reported_but_a_lost_address_is_no_obstacl
     body = f"device /dev/drbd3; disk /dev/null; meta-disk internal; {FENCING} handlers {{ {HANDLERS} }} {hosts}"
     tools.file = tmp_path / "drbd.conf"
     tools.file.write_text(f'global {{ usage-count no; }} resource {tools.name} {{ {body} }} include "*.res";')
-    assert poll(0) == ("", [])
+    assert poll(0) == CLEAR
     (tmp_path / "other.res").write_text("resource other {\n devce x; }")
     assert "other.res:2: Parse error" in poll(watch.EXAMINE_S).warnings[0].text
 
@@ -848,7 +852,7 @@ def test_pings_must_find_a_dead_link_within_25_seconds(tools, key, most):
 def test_a_detached_disk_has_no_unsafe_options(tools, poll):
     shown = tools.run(("drbdsetup", "show", "all"), 0).output
     tools.outputs["show"] = shown.replace("meta-disk\tinternal;", "").replace(DISK, "")
-    assert not poll(0).problem
+    assert not poll(0).veto
 
 
 @pytest.mark.parametrize(
@@ -872,7 +876,7 @@ def test_this_hosts_innermost_option_in_the_file_counts(tools, poll, place, opti
         "peer": ("</host>", f'</host><host name="{ME}x"><volume>{section}</volume></host>'),
     }[place]
     tools.outputs["dump-xml"] = tools.run(("drbdadm", "dump-xml", "all"), 0).output.replace(old, new)
-    problem = poll(0).problem
+    problem = poll(0).veto
     assert correction in problem
     assert bool(problem) == bool(correction)
 
@@ -880,7 +884,7 @@ def test_this_hosts_innermost_option_in_the_file_counts(tools, poll, place, opti
 def test_the_advice_has_the_programs_path_if_the_kernel_would_not_find_it(tools, poll, tmp_path, monkeypatch):
     monkeypatch.setattr(settings, "HANDLER_PATH", str(tmp_path / "none"))
     monkeypatch.setattr(settings, "sys", SimpleNamespace(executable=str(tmp_path / "python")))
-    assert '/totemd-services drbd fence-peer";' in poll(0).problem
+    assert '/totemd-services drbd fence-peer";' in poll(0).veto
 
 
 # The watch
@@ -930,7 +934,7 @@ def test_warnings(tools, ledger, poll, state, peer_is_alone, texts):
 
 
 def test_a_service_is_told_of_each_change_within_a_second_and_only_once(tools, store, monkeypatch):
-    async def at_once(function, *arguments, abandon_on_cancel):
+    async def at_once(function, *arguments, abandon_on_cancel, limiter):
         assert abandon_on_cancel, "a tool that hangs must not hold up the runner's exit"
         await trio.lowlevel.checkpoint()
         return function(*arguments)
@@ -940,15 +944,22 @@ def test_a_service_is_told_of_each_change_within_a_second_and_only_once(tools, s
 
     async def expect(problem, failure=""):
         await trio.sleep(1.01)
-        assert told == [(problem, failure)]
+        assert (watching.seen.veto, watching.failure, watching.changes) == (problem, failure, 1)
         await trio.sleep(2)
-        assert len(told) == 1
-        told.clear()
+        assert watching.changes == 1
+        watching.changes = 0
+
+    def follow(units):
+        service.follow(units)
+        before = watching.seen
+        watching.change(scope=scope_of(*units))
+        # The workload itself reports what its own change has ended.
+        watching.changes += watching.seen != before
 
     async def story():
         await service.wait_for_result()
         tools.become("Connected Secondary/Secondary Diskless/UpToDate r")
-        service.follow([f"ha-drbd@{tools.name}.service"])
+        follow([f"ha-drbd@{tools.name}.service"])
         await service.wait_for_result()
         await expect(diskless)
         tools.become("Connected Primary/Secondary Diskless/UpToDate r")
@@ -960,27 +971,29 @@ def test_a_service_is_told_of_each_change_within_a_second_and_only_once(tools, s
         store.faults = run_short
         await expect("cannot examine DRBD: short")
         assert not closed
-        service.follow([])
+        follow([])
         await expect("")
-        service.follow(["ha-drbd@all.service"])
+        follow(["ha-drbd@all.service"])
         await expect("cannot examine DRBD: 'all' cannot name a DRBD resource")
-        service.follow([])
+        follow([])
         await expect("")
-        service.follow([f"ha-drbd@{tools.name}.service"])
+        follow([f"ha-drbd@{tools.name}.service"])
         await expect("cannot examine DRBD: short")
 
     async def main():
+        nonlocal watching
         with trio.fail_after(100):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(service.run)
+                watching = Watching(nursery, service, watched())
                 await story()
+                await service.close()
                 nursery.cancel_scope.cancel()
 
     diskless = f"DRBD resource {tools.name}: the disk is Diskless"
-    told = []
+    watching = None
     closed = []
     store.close = lambda: closed.append("ledger")
-    monkeypatch.setattr(watch, "in_thread", at_once)
-    service = watch.ServiceWatch(lambda: told.append((service.problem, service.failure)), print)
+    monkeypatch.setattr(source, "in_thread", at_once)
+    service = DrbdWatch(frozenset, print, print)
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     assert closed == ["ledger"] * 2

@@ -16,12 +16,15 @@ from totemd.files.core.entry import FILE
 from totemd.ha import programs
 from totemd.ha.admin.settings import applied
 from totemd.ha.core.model.definitions import Policy
+from totemd.ha.core.model.observation import CLEAR, Observation
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.reports import Listener, Mirror
 from totemd.ha.definitions import Unsafe
 from totemd.ha.runner.scope import Member, Scope
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
+from totemd.ha.runner.watches.drbd_watch import DrbdWatch
+from totemd.ha.status import shown_conditions
 from totemd.ha.storage import lvm
 from totemd.ha.storage.drbd import commands, core, layout, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
@@ -43,9 +46,9 @@ def tools(tmp_path, monkeypatch):
 
 def added(tools):
     """Return a new service's watch, and its first findings."""
-    service = watch.ServiceWatch(lambda: None, print)
+    service = DrbdWatch(frozenset, print, print)
     service.follow([f"ha-drbd@{tools.name}.service"])
-    return service, service._poll([tools.name])
+    return service, Observation(conditions=tuple(service._poll([tools.name])[0]))
 
 
 def test_the_shutdown_unit_keeps_up_what_the_runner_and_the_templates_need():
@@ -77,8 +80,7 @@ def test_the_lagging_disk_is_known_with_or_without_a_record(alone, disks, bitmap
 
 def test_health_names_the_disk_of_a_service_that_does_not_run(tools):
     tools.become(OUTDATED)
-    warnings = [SimpleNamespace(id=seen.id, text=seen.text, acknowledged=False) for seen in added(tools)[1].warnings]
-    node = SimpleNamespace(nodeid=1, warnings=warnings)
+    node = SimpleNamespace(nodeid=1, conditions=shown_conditions(added(tools)[1].conditions, ()))
     definition = SimpleNamespace(maintenance=False)
     service = SimpleNamespace(name="data", definition=definition, state=State.WAITING, nodes=[node])
     finding = next(service_checks._risks(service, None, set()))
@@ -109,13 +111,13 @@ def test_a_disk_stays_current_over_a_restart_of_the_runner_but_not_while_no_serv
     peer_records(Ledger(tools.name), alone=False)
     tools.become(STANDBY)
     service, findings = added(tools)
-    assert not findings.problem
+    assert not findings.veto
     if is_removed:
         service.follow(())
     service._poll([])
     # A disk that was outdated meanwhile, and has met a diskless peer, looks the same.
     tools.become(CUT_OFF)
-    assert ("may be outdated" in added(tools)[1].problem) == is_removed
+    assert ("may be outdated" in added(tools)[1].veto) == is_removed
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
@@ -128,7 +130,7 @@ def test_neither_a_new_service_nor_a_restored_cluster_promotes_a_disk_that_was_c
     else:
         peer_records(Ledger(tools.name), alone=True)
     reason = "waits to be compared" if is_restored else "only the disk of peer"
-    assert reason in added(tools)[1].problem
+    assert reason in added(tools)[1].veto
     with pytest.raises(OperatorError, match=reason):
         commands.main("start", tools.name)
     assert not tools.changes
@@ -196,7 +198,7 @@ def test_after_a_restore_compared_disks_wait_for_the_administrator(tools, monkey
     restore_service(tools)
     tools.become(CUT_OFF)
     watching = watch.ResourceWatch(tools.name, print)
-    assert "waits to be compared" in watching.poll(0).problem
+    assert "waits to be compared" in watching.poll(0).veto
     tools.become(state)
     with monkeypatch.context() as patch:
         patch.setattr("totemd.ha.storage.drbd.ledger.may_span_recovery", lambda *_: True)
@@ -209,7 +211,7 @@ def test_after_a_restore_compared_disks_wait_for_the_administrator(tools, monkey
     assert "unknown whether there are any" in str(lost_disk._loss(tools.name))
     commands.accept_loss(Resource(tools.name), watching.ledger)
     restore_service(tools)
-    assert watching.poll(2) == ("", [])
+    assert watching.poll(2) == CLEAR
 
 
 @pytest.mark.parametrize("state", [COPYING, COPIED])
@@ -217,7 +219,7 @@ def test_a_first_service_starts_on_disks_with_earlier_resyncs(tools, state):
     tools.become(state)
     bitmap = 0x50 if state == COPYING else 0
     tools.outputs["get-gi"] = "".join(f"{uuid:016X}:" for uuid in (0xA0, bitmap, 0x70, 0xB0))
-    assert not watch.ResourceWatch(tools.name, print).poll(0).problem
+    assert not watch.ResourceWatch(tools.name, print).poll(0).veto
 
 
 def test_a_restore_advises_to_connect_a_disk_that_waits_for_its_peer(tools):

@@ -8,12 +8,15 @@ import pytest
 import trio
 from anyio.from_thread import start_blocking_portal
 from test_ha_drbd import CUT_OFF, DRBDADM, FROZEN, IN_SYNC, ME, UNSAFE, install_tools, peer_records
+from watching import Watching, watched
 
 from service_site import FakeHost
 from totemd.cli import ctl
 from totemd.client.errors import Refused
 from totemd.errors import OperatorError
+from totemd.ha.core.model.observation import CLEAR
 from totemd.ha.definitions import Unsafe
+from totemd.ha.runner.watches.drbd_watch import DrbdWatch
 from totemd.ha.storage.drbd import commands, core, resource, settings, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
 from totemd_lab.loopback import LoopbackCluster
@@ -89,7 +92,7 @@ def test_a_late_unfence_loses_and_the_runner_makes_up_for_it(tools, ledger, poll
         ledger.change(core.refresh, break_link)
     assert ledger.read()[0].alone
     tools.become(IN_SYNC)
-    assert poll(0) == ("", [])
+    assert poll(0) == CLEAR
     assert not ledger.read()[0].alone
 
 
@@ -103,23 +106,23 @@ def test_the_handler_does_not_consent_without_the_store(tools, tmp_path, monkeyp
 
 def test_a_service_learns_its_problem_before_it_reports(tools, ledger):
     async def examine():
+        service = DrbdWatch(frozenset, print, print)
+        service.follow(["a.mount", f"ha-drbd@{tools.name}.service"])
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(service.run)
-            service.follow(["a.mount", f"ha-drbd@{tools.name}.service"])
+            watching = Watching(tasks, service, watched())
             await service.wait_for_result()
             tasks.cancel_scope.cancel()
+        await service.close()
+        return watching
 
     tools.become("SyncTarget Secondary/Primary Inconsistent/UpToDate r")
-    service = watch.ServiceWatch(lambda: None, print)
-    trio.run(examine)
-    assert "Inconsistent" in service.problem
-    assert "resynchronizing" in service.warnings[0].text
-    assert not service.failure
+    watching = trio.run(examine)
+    assert "Inconsistent" in watching.seen.veto
+    assert "resynchronizing" in watching.seen.warnings[0].text
+    assert not watching.failure
 
     tools.become("Connected Primary/Secondary Diskless/UpToDate r")
-    service = watch.ServiceWatch(lambda: None, print)
-    trio.run(examine)
-    assert "lost its disk" in service.failure
+    assert "lost its disk" in trio.run(examine).failure
 
 
 def test_accepting_the_loss_needs_yes(node, tools, ledger, capsys):

@@ -1,5 +1,6 @@
 """When the inventory can do without a scan or a reload, and when it cannot."""
 
+import errno
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -211,3 +212,25 @@ async def test_a_start_does_not_use_a_scope_that_a_change_has_outdated(crowd):
     with trio.move_on_after(0.2) as wait:
         await crowd.start("a")
     assert wait.cancelled_caught
+
+
+async def test_a_guard_is_written_once_the_disk_has_space_again(host, monkeypatch, autojump_clock):
+    async def directly(function, *arguments, **_):
+        return function(*arguments)
+
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "full")
+
+    for name in ("in_thread", "retry_in_thread"):
+        monkeypatch.setattr(inventory_module, name, directly)
+    monkeypatch.setattr(inventory_module.escapes, "in_thread", directly)
+    with monkeypatch.context() as full:
+        full.setattr(host_files, "install_guard", fail)
+        await subscribe(host)
+        await trio.sleep(60)
+        assert host.subscriber.rescoped.call_args.args[0].problems
+    await trio.sleep(2 * inventory_module.AUDIT_S)
+    assert not host.subscriber.rescoped.call_args.args[0].problems
+    scans = host.subscriber.rescoped.call_count
+    await trio.sleep(60)
+    assert host.subscriber.rescoped.call_count == scans

@@ -5,12 +5,12 @@ from unittest.mock import MagicMock
 
 import pytest
 import trio
-from unit_models import make_unit
+from watching import Watching, watched
 
 from totemd.ha.core.model.observation import CLEAR, maybe_present, present, unable
-from totemd.ha.runner.scope import Member, Scope
 from totemd.ha.runner.watches import payloads
 from totemd.ha.runner.watches.payloads import PROBE_S, PROBE_VALID_S, REPROBE_S, Payloads
+from totemd.ownership.states import State
 from totemd.record import replace
 
 pytestmark = pytest.mark.trio
@@ -19,31 +19,29 @@ NO_ANSWER = maybe_present("no answer")
 
 
 @pytest.fixture
-async def standby(monkeypatch):
+async def standby(monkeypatch, nursery):
     """`await standby.after(seconds, *results)` probes for that long. A result may be an error, or None to hang."""
-    scope = Scope()
-    scope.members["ha-ocf@a.service"] = Member(make_unit("ha-ocf@a.service"), "")
+    service = watched("ha-ocf@a.service")
     monkeypatch.setattr(payloads, "clock", trio.current_time)
     parts = Payloads(MagicMock(), lambda: None)
-    parts.follow(scope)
+    parts.follow(service.scope)
+    answers = [None]
+
+    async def probe(*_, adopts):
+        while answers[0] is None:
+            await trio.sleep(REPROBE_S)
+        if isinstance(answers[0], Exception):
+            raise answers[0]
+        return dict(enumerate(answers))
 
     async def after(seconds, *results):
-        async def probe(*_, adopts):
-            if results[0] is None:
-                await trio.sleep_forever()
-            if isinstance(results[0], Exception):
-                raise results[0]
-            return dict(enumerate(results))
+        answers[:] = results
+        await trio.sleep(seconds)
+        return watching.seen
 
-        monkeypatch.setattr(payloads.drivers, "probe", probe)
-        with trio.move_on_after(seconds):
-            await parts.keep_probing(lambda: None)
-        return parts.probed.observation
-
-    async with trio.open_nursery() as tasks:
-        tasks.start_soon(parts.probed.run)
-        yield SimpleNamespace(after=after, parts=parts)
-        tasks.cancel_scope.cancel()
+    monkeypatch.setattr(payloads.drivers, "probe", probe)
+    watching = Watching(nursery, parts, service)
+    return SimpleNamespace(after=after, parts=parts, watching=watching)
 
 
 @pytest.mark.parametrize("fault", [None, OSError("no memory")])
@@ -69,10 +67,12 @@ async def test_a_new_time_in_the_output_is_no_change(autojump_clock, standby):
 async def test_a_found_payload_counts_at_once_and_its_stop_says_nothing_about_another(autojump_clock, standby, other):
     assert (await standby.after(PROBE_S, present("a"), other)).suggests_copy
     standby.parts.note_stopped()
-    assert standby.parts.probed.observation == other
+    assert standby.watching.seen == other
     standby.parts.note_started()
+    standby.watching.change(state=State.STARTING)
     standby.parts.note_stopped()
-    assert standby.parts.probed.observation == CLEAR
+    standby.watching.change(state=State.STOPPED)
+    assert standby.watching.seen == CLEAR
 
 
 @pytest.mark.parametrize(("result", "pause_s"), [(unable("not installed"), PROBE_S), (NO_ANSWER, REPROBE_S)])
@@ -80,6 +80,6 @@ async def test_only_a_lasting_obstacle_is_probed_less_often(autojump_clock, stan
     await standby.after(1000, result)
     changes = 0
     for second in range(120):
-        before = standby.parts.probed.observation
+        before = standby.watching.seen
         changes += await standby.after(1, replace(result, evidence="x" * (second + 1))) != before
     assert changes == pytest.approx(120 / pause_s, abs=1)

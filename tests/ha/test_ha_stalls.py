@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import pytest_trio
 import trio
+from watching import Watching, scope_of, watched
 
 from totemd.documents import InvalidDocument
 from totemd.errors import OperatorError
@@ -16,17 +17,20 @@ from totemd.ha.core.local.check_times import Standbys, StartHistory
 from totemd.ha.core.local.mount_wait import Absence
 from totemd.ha.core.local.stalls import Device, Drops, Partner, Stalls
 from totemd.ha.core.model.definitions import Definition, Resources, Supervision
-from totemd.ha.core.model.observation import present
+from totemd.ha.core.model.observation import CLEAR, present
 from totemd.ha.core.ports import Purpose
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, monitor
 from totemd.ha.runner.activation import stopping
 from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.sources import source
+from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.watches import block_devices, stall_watch
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ha.storage import counters, lvm
 from totemd.ha.storage.drbd import dropping, resource
 from totemd.ownership.states import State
+from totemd.record import replace
 
 IN_SYNC = "Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r"
 STANDBY = "Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r"
@@ -38,14 +42,16 @@ SICK = Partner(can_take_over=True, stalled=frozenset({"r0"}))
 OWN = "the disk vdb of DRBD resource r0 has stalled"
 
 
+def with_timeout(timeout_s):
+    return Definition(Resources(), supervision=Supervision(stall_timeout_s=timeout_s))
+
+
 class Host:
     """Has /srv on dm-0 on drbd0 on vdb, and /san on vdc."""
 
-    def __init__(self, root):
+    def __init__(self, root, tasks):
         self.root = root
         self.partner = READY
-        self.is_active = True
-        self.timeout_s = 30.0
         self.commands = []
         self.files = host_files.ServiceFiles("data")
         self.write("r0.minors", "0")
@@ -57,11 +63,9 @@ class Host:
         (root / "253:0").symlink_to("block/dm-0")
         (root / "254:32").symlink_to("block/vdc")
         self.drbd(IN_SYNC)
-        context = stall_watch.StallContext(
-            self.files, lambda: self.is_active, lambda: self.timeout_s, lambda: self.partner, lambda: None, print
-        )
-        self.watch = stall_watch.StallWatch(context)
-        self.watch.follow(["ha-drbd@r0.service", "srv.mount", "san.mount", "app.service"])
+        self.watch = stall_watch.StallWatch(self.files, lambda: self.partner, print)
+        service = watched("ha-drbd@r0.service", "srv.mount", "san.mount", "app.service", state=State.RUNNING)
+        self.watching = Watching(tasks, self.watch, replace(service, definition=with_timeout(30)))
 
     def write(self, path, text):
         (self.root / path).parent.mkdir(parents=True, exist_ok=True)
@@ -82,7 +86,7 @@ class Host:
 
     @property
     def warnings(self):
-        return {warning.id: warning.text for warning in self.watch.report.warnings}
+        return {warning.id: warning.text for warning in self.watching.seen.warnings}
 
 
 def mount(device, path):
@@ -94,6 +98,7 @@ async def host(tmp_path, monkeypatch, nursery):
     async def directly(function, *arguments, **_):
         return function(*arguments)
 
+    monkeypatch.setattr(source, "in_thread", directly)
     monkeypatch.setattr(stall_watch, "in_thread", directly)
     monkeypatch.setattr(stall_watch, "clock", trio.current_time)
     monkeypatch.setattr(counters, "BLOCK", tmp_path / "block")
@@ -104,9 +109,8 @@ async def host(tmp_path, monkeypatch, nursery):
     monkeypatch.setattr(resource, "RUN", tmp_path)
     monkeypatch.setattr(host_files, "RUN", tmp_path)
     monkeypatch.setattr(table, "read", lambda: [mount("253:0", "/srv"), mount("254:32", "/san")])
-    host = Host(tmp_path)
+    host = Host(tmp_path, nursery)
     monkeypatch.setattr(resource, "run", host.run)
-    nursery.start_soon(host.watch.run)
     await trio.sleep(0.5)
     return host
 
@@ -121,9 +125,9 @@ async def test_the_owners_stalled_disk_is_reported_and_left_at_the_timeout(host,
     assert host.warnings == {"stalled-disk:r0": OWN}
     assert host.watch.held_up_at == 16
     await trio.sleep(14)
-    assert not host.watch.report.failure
+    assert not host.watching.failure
     await trio.sleep(1)
-    assert host.watch.report.failure == OWN
+    assert host.watching.failure == OWN
 
     for state, partner, timeout_s, leaves in (
         (ALONE, READY, 30, False),
@@ -134,15 +138,15 @@ async def test_the_owners_stalled_disk_is_reported_and_left_at_the_timeout(host,
     ):
         host.drbd(state, lo=1, pe=1)
         host.partner = partner
-        host.timeout_s = timeout_s
+        host.watching.change(definition=with_timeout(timeout_s))
         await trio.sleep(2)
-        assert bool(host.watch.report.failure) == leaves
-        assert host.watch.report.resources == {"r0"}
+        assert bool(host.watching.failure) == leaves
+        assert host.watch.resources == {"r0"}
     assert not host.commands
 
     host.disk("vdb", 1, write_ms=9)
     await trio.sleep(1)
-    assert host.watch.report == stall_watch.StallReport()
+    assert host.watching.seen == CLEAR
 
 
 @pytest.mark.parametrize(
@@ -159,7 +163,7 @@ async def test_the_owners_stalled_disk_is_reported_and_left_at_the_timeout(host,
 @pytest.mark.trio
 async def test_whose_request_it_is_if_the_disk_counts_none(host, autojump_clock, state, pending, warnings):
     host.drbd(state, lo=1, pe=pending)
-    host.is_active = state != STANDBY
+    host.watching.change(state=State.STOPPED if state == STANDBY else State.RUNNING)
     await trio.sleep(17)
     assert host.warnings == warnings
     assert ocf._was_held_up(host.files, 17) == (state != STANDBY)
@@ -208,13 +212,13 @@ async def test_slow_disks_cause_nothing(host, autojump_clock, growth):
         host.disk("vdb", 50, write_ms=step)
         host.disk("vdc", 50, write_ms=step)
         await trio.sleep(10)
-        assert host.watch.report == stall_watch.StallReport()
+        assert host.watching.seen == CLEAR
 
 
 @pytest.mark.parametrize("sign", ["counted", "flush", "suspended"])
 @pytest.mark.trio
 async def test_a_stalled_shared_disk_is_only_reported(host, autojump_clock, sign):
-    host.timeout_s = 20
+    host.watching.change(definition=with_timeout(20))
     if sign == "flush":
         host.write("block/vdc/queue/iostats", "1\n")
         host.write("debug/vdc/hctx0/busy", "00000000deadbeef {.op=FLUSH, .cmd_flags=PREFLUSH, .state=in_flight}\n")
@@ -224,7 +228,7 @@ async def test_a_stalled_shared_disk_is_only_reported(host, autojump_clock, sign
         host.disk("vdc", second * (sign == "counted"))
         await trio.sleep(1)
     assert host.warnings == {"stalled-disk:vdc": "the disk vdc has stalled"}
-    assert host.watch.report._replace(warnings=()) == stall_watch.StallReport()
+    assert host.watching.seen.conditions == host.watching.seen.warnings
     assert host.watch.held_up_at == 25
     assert ocf._was_held_up(host.files, 25)
 
@@ -244,7 +248,7 @@ async def test_a_scsi_disk_is_watched_without_statistics(host, autojump_clock, c
 @pytest.mark.trio
 async def test_a_disk_of_the_host_excuses_no_check(host, autojump_clock, monkeypatch, first_path, held_up_at):
     monkeypatch.setattr(table, "read", lambda: [mount("254:32", first_path), mount("254:32", "/san")])
-    host.watch.follow(["san.mount"])
+    host.watching.change(scope=scope_of("san.mount"))
     host.disk("vdc", 1)
     await trio.sleep(17)
     assert list(host.warnings) == ["stalled-disk:vdc"]
@@ -267,33 +271,40 @@ async def test_completed_reads_do_not_hide_a_hung_write(host, autojump_clock, in
 async def test_the_stop_on_a_stalled_disk_is_a_kill(host, nursery, autojump_clock, monkeypatch, stops_first):
     monkeypatch.setattr(stopping, "clock", trio.current_time)
     monkeypatch.setattr(stopping, "KILL_AGAIN_S", 0.5)
-    host.watch.follow([])
-    facilities = Mock(partner=lambda _: READY, deadman=Mock(problem="", failure=""))
+    host.watching.board.close()
+    facilities = Mock(
+        partner=lambda _: READY, deadman=Mock(problem="", failure=""), scheduler=Scheduler(nursery, pytest.fail)
+    )
     facilities.network.group.return_value = Mock(problem="", failure="", warnings=(), ips=())
     facilities.inventory.systemd.silent_s = 0
     facilities.inventory.systemd.is_shutting_down = AsyncMock(return_value=False)
     facilities.inventory.shared_mount.absence = Absence()
-    definition = Definition(Resources(), supervision=Supervision(stall_timeout_s=20))
+    definition = with_timeout(20)
     workload = SystemdWorkload("data", definition, facilities, None)
-    workload._presence.observe = AsyncMock(return_value=present("/srv is still mounted"))
-    workload._group.supervised.kill_soon = lambda: True
+    workload._parts.presence.observe = AsyncMock(return_value=present("/srv is still mounted"))
+    workload._parts.units.supervised.kill_soon = lambda: True
     workload.condition = State.RUNNING
-    workload._stalls.follow(["ha-drbd@r0.service"])
-    nursery.start_soon(workload._stalls.run)
+    # Only the watch for stalls learns of the disk.
+    monkeypatch.setattr(stall_watch, "resources_of", lambda _: ["r0"])
+    workload._observer.stalls.concerns = lambda _: True
+    workload._observer.seen = present("it runs")
+    workload._observer.follow(Scope())
     host.drbd(IN_SYNC, lo=1)
     host.disk("vdb", 1)
     if stops_first:
         workload.stop(Purpose.MOVE)
     await trio.sleep(17)
-    assert workload.observation.veto == workload.warnings[0].text == OWN
-    assert workload._drbd.stalled == {"r0"}
+    assert workload.observation.veto == workload.observation.warnings[0].text == OWN
+    assert workload._observer.stalls.resources == {"r0"}
     assert not facilities.kill.called
 
     await trio.sleep(5)
     if not stops_first:
         # The core decides on the stop, which it does not during maintenance.
         assert not facilities.kill.called
-        await workload._judge(monitor.Findings(Scope(), {}), Mock(failure=""), responds=True, is_overdue=False)
+        await workload._overseer._judge(
+            monitor.Findings(Scope(), {}), Mock(failure=""), responds=True, is_overdue=False
+        )
         assert (workload.condition, workload.detail, workload.abandoned) == (State.FAILED, OWN, True)
         workload.stop(Purpose.MOVE)
     assert facilities.kill.called

@@ -17,6 +17,7 @@ from totemd.ha.core.model.observation import CLEAR, Activity
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Member, Role, Scope
+from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.supervisors import commands, engines, guards, watch
 from totemd.ha.runner.supervisors.claims import analyse
 from totemd.ha.runner.unit_group import UnitGroup
@@ -546,8 +547,8 @@ def test_a_container_that_stops_cleanly_is_not_killed(host):
 def test_a_lookalike_is_reported_from_the_moment_that_the_service_has_stopped(host, condition):
     supervised = host.manage(unit_of("docker run -d --restart always app:1"))
     unnamed_container(host, "calm_bohr")
-    workload = SystemdWorkload("app", Definition(Resources()), Mock(), None)
-    workload._group.supervised = supervised
-    workload._seen = trio.run(supervised.observe)
+    workload = SystemdWorkload("app", Definition(Resources()), Mock(scheduler=Scheduler(None, print)), None)
+    workload._parts.units.supervised = supervised
+    workload._observer.seen = trio.run(supervised.observe)
     workload.condition = condition
     assert workload.observation.suggests_copy == (condition is State.STOPPED)

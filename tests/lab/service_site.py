@@ -16,6 +16,7 @@ from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.files.trust import root_only
+from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.inquiries import Assessment, LogAnswer
 from totemd.ha.core.model.observation import (
     CLEAR,
@@ -110,7 +111,9 @@ class FakeWorkload:
     @property
     def observation(self):
         parts = self.probed if self.condition is State.STOPPED else present("a unit is active")
-        return combine(parts, unable(self.problem), Observation(max_age_s=60))
+        return combine(
+            parts, unable(self.problem), Observation(conditions=tuple(map(as_condition, self.warnings)), max_age_s=60)
+        )
 
     @property
     def is_settled(self):

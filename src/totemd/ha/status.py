@@ -8,6 +8,7 @@ from totemd.client.records import Node, Status, WitnessStatus, sees_peer
 from totemd.client.versions import version_in
 from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition, Fencing
 from totemd.ha.core.model.observation import (
     Ability,
@@ -21,7 +22,7 @@ from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
-from totemd.ha.core.model.warning_kinds import OUTDATED_DISK, UNFENCED_DISK, UNOBSERVED
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK, UNFENCED_DISK, UNOBSERVED
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.placing.plan import Destination, MemoryShortage, destinations, partners_of, plan, shortages
@@ -72,6 +73,26 @@ class ServiceWarning:
 
 
 @record
+class NodeCondition:
+    """A `Condition` of a service on one node."""
+
+    id: str
+    kind: str
+    subject: str
+    effect: str
+    """A value of `Effect`."""
+    evidence: str
+    remedy: str
+    text: str
+    is_warning: bool
+    """Whether it can be acknowledged."""
+    acknowledged: bool
+    harms_clients: bool
+    is_problem: bool
+    """Whether the node's `problem` is this condition."""
+
+
+@record
 class NodeObservation:
     """What one node's host shows of one service."""
 
@@ -116,6 +137,15 @@ class NodeFitness:
     """Whether parts of the service are active although the node is not the owner."""
     last_resort: bool = False
     """Whether `problem` is only a forecast: the node tries a start if it is asked to, or if no node is ready."""
+    conditions: tuple[NodeCondition, ...] = ()
+    """All that the node reports, the gravest first. `warnings` repeats those that can be acknowledged."""
+
+    @property
+    def remarks(self) -> list[str]:
+        """The texts of the bars and the unacknowledged warnings, apart from `problem`."""
+        shown = (one for one in self.conditions if one.is_warning or one.effect == Effect.BARS)
+        texts = dict.fromkeys(one.text for one in shown if not one.acknowledged)
+        return [text for text in texts if text != self.problem]
 
 
 @record
@@ -575,7 +605,12 @@ class View:
             problem = problem or f"it has a copy of the service: {seen.evidence}"
         elif not is_owner:
             problem = problem or seen.obstacle
-        warnings = shown_warnings(map(self._with_safe_advice, report.warnings), definition)
+        cause = placement.eligibility.cause(nodeid)
+        # A copy is named before a forecast, and so is a node that cannot report.
+        if cause and cause.effect is not Effect.BARS and (is_owner or has_copy or nodeid in self._absent_stores):
+            cause = None
+        conditions = shown_conditions(map(self._with_safe_advice, report.conditions), definition.acknowledged, cause)
+        warnings = tuple(ServiceWarning(one.id, one.text, one.acknowledged) for one in conditions if one.is_warning)
         texts = [one.text for one in warnings if not one.acknowledged]
         has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
         is_starting = found and found.owner.nodeid == nodeid and found.state in (State.STARTING, State.WAITING)
@@ -591,21 +626,21 @@ class View:
             warnings,
             shown_units(report.units),
             log,
-            report.check_fails and problem == report.problem,
+            report.check_fails and cause is not None and cause.kind == FOLLOWED_CHECK,
             report.exposure.reaches_gateway,
             _shown_observation(seen),
             ready=seen.is_absent and not (problem or is_owner),
             has_copy=has_copy,
             last_resort=nodeid in placement.eligibility.last_resorts and not is_owner,
+            conditions=conditions,
         )
 
-    def _with_safe_advice(self, warning: Caveat) -> Caveat:
+    def _with_safe_advice(self, condition: Condition) -> Condition:
         """Replace a runner's advice to accept a loss of data, if both servers run. The runner cannot know that."""
-        kind, _, resource = warning.id.partition(":")
-        if kind != OUTDATED_DISK or not sees_peer(self.ring):
-            return warning
+        if condition.kind != OUTDATED_DISK or not condition.is_warning or not sees_peer(self.ring):
+            return condition
         advice = "the witness sees both servers running, so check the replication link and the other server's disk"
-        return Caveat(warning.id, f"DRBD resource {resource} cannot be promoted; {advice}")
+        return replace(condition, evidence=f"DRBD resource {condition.subject} cannot be promoted", remedy=advice)
 
     def _why_unknown(self, found: OwnerRecord | None) -> str:
         if found:
@@ -757,6 +792,30 @@ def _shown_observation(seen: Observation) -> NodeObservation:
     evidence = printable(seen.evidence)
     obstacle = printable(seen.obstacle)
     return NodeObservation(seen.activity.value, evidence, seen.ability.value, obstacle, seen.max_age_s or None)
+
+
+def shown_conditions(
+    conditions: Iterable[Condition], acknowledged: Collection[str], problem: Condition | None = None
+) -> tuple[NodeCondition, ...]:
+    """Return a node's conditions in printable form."""
+    shown = []
+    for condition in conditions:
+        ident = printable(condition.id)
+        row = NodeCondition(
+            id=ident,
+            kind=printable(condition.kind),
+            subject=printable(condition.subject),
+            effect=condition.effect.value,
+            evidence=printable(condition.evidence),
+            remedy=printable(condition.remedy),
+            text=printable(condition.text),
+            is_warning=condition.is_warning,
+            acknowledged=condition.is_warning and ident in acknowledged,
+            harms_clients=condition.harms_clients,
+            is_problem=condition is problem,
+        )
+        shown.append(row)
+    return tuple(shown)
 
 
 def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[ServiceWarning, ...]:

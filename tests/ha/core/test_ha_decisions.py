@@ -14,8 +14,10 @@ from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
 from totemd.ha.core.lifecycle.service import Service
 from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.observation import (
     CLEAR,
+    Observation,
     combine,
     maybe_present,
     present,
@@ -66,9 +68,10 @@ class Workload:
     @property
     def observation(self):
         parts = CLEAR if self.condition is State.STOPPED else present(self.detail)
-        return combine(
-            unseen(self.unconfirmed, parts) if self.unconfirmed else parts, unable(self.problem), self.probed
-        )
+        if self.unconfirmed:
+            parts = unseen(self.unconfirmed, parts)
+        warnings = Observation(conditions=tuple(map(as_condition, self.warnings)))
+        return combine(parts, unable(self.problem), self.probed, warnings)
 
     def configure(self, definition):
         self.definition = definition

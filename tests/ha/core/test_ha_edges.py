@@ -130,7 +130,7 @@ def test_an_unacknowledged_claim_of_an_unwanted_service_is_released_except_in_ma
 
 def test_a_report_that_fits_is_not_shortened():
     cluster, node = running()
-    node.warnings = tuple(Caveat(f"w{number}", "x" * 900) for number in range(30))
+    node.warnings = tuple(Caveat(f"w:{number}", "x" * 900) for number in range(30))
     cluster.run()
     assert cluster.placement.fitness[1].warnings == node.warnings
 

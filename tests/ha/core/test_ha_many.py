@@ -10,16 +10,18 @@ from test_ha_decisions import RunnerWorld, running
 from totemd.client.errors import Refused
 from totemd.ha.admin.settings import validate_change
 from totemd.ha.core.lifecycle.service import Service
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition, Resources
-from totemd.ha.core.model.observation import combine, present, unable
+from totemd.ha.core.model.observation import Ability, Activity
 from totemd.ha.core.model.paths import NODES, amendment_path
-from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
+from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit, StoredObservation
 from totemd.ha.core.model.signals import SIGNAL_TURN_S, SIGNALS_MAX, Signal, Signals, as_entry, sendable
 from totemd.ha.core.node import runner
 from totemd.ha.core.node.reporter import AMENDMENTS_MIN, REPORT_BYTES_MAX, Reporter
 from totemd.ha.status import View
 from totemd.limits import EARLIER_SERVICES_MAX, SERVICES_MAX
 from totemd.ownership.states import State
+from totemd.record import replace
 from totemd.releases import ClusterVersion, ProgramVersion
 
 WHOLE = f"{NODES}/1"
@@ -184,9 +186,11 @@ def test_the_largest_report_fits_into_a_file():
     site = Reporting()
     text = "\U0001f41f" * 300
     lists = (Caveat("kind:unit", text),), (ManagedUnit("a.service", text),)
-    seen = combine(present(text), unable(text))
+    seen = StoredObservation(Activity.PRESENT, text, Ability.UNABLE, text)
     names = [f"{number:063}" for number in range(SERVICES_MAX - 2)]
-    site.publish(**{name: Fitness(name, 2**40, text, text, True, 9, text, *lists, observation=seen) for name in names})
+    entry = Fitness("", 2**40, text, text, True, 9, text, *lists, observation=seen)
+    entry = replace(entry, conditions=(Condition("kind", "unit", text, Effect.BARS, text),) * 3)
+    site.publish(**{name: replace(entry, name=name) for name in names})
     assert len(site.cluster.files[WHOLE][1]) <= REPORT_BYTES_MAX
     assert sum(entry.stray for entry in site.cluster.snapshot.reports[1].services) == len(names)
 

@@ -33,6 +33,7 @@ from totemd.ha.core.model.paths import NODES
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.status import Replica, View
 from totemd.ownership.states import State
+from totemd.record import replace
 
 NO_ANSWER = maybe_present("no answer")
 LAPSED = unseen("no memory", CLEAR)
@@ -65,7 +66,9 @@ def findings(cluster):
 )
 def test_the_worst_part_decides(ranking):
     for better, worse in combinations(ranking, 2):
-        assert combine(better, worse) == combine(worse, better) == worse
+        for whole in (combine(better, worse), combine(worse, better)):
+            assert replace(whole, conditions=()) == replace(worse, conditions=())
+            assert (whole.ability, whole.obstacle, whole.veto) == (worse.ability, worse.obstacle, worse.veto)
         assert decode(Observation, encode(worse)) == worse
 
 

@@ -50,6 +50,9 @@ Each service has these keys:
                       warnings: [{id, text, acknowledged}],
                       units: [{name, origin, disk}], log, check_fails,
                       reaches_gateway, ready, has_copy, last_resort,
+                      conditions: [{id, kind, subject, effect, evidence, remedy,
+                                    text, is_warning, acknowledged,
+                                    harms_clients, is_problem}],
                       observation: {activity, evidence, ability, obstacle,
                                     max_age_s}}]"""
 

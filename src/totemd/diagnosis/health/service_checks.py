@@ -33,7 +33,7 @@ from totemd.ha.core.model.warning_kinds import (
     UNREACHABLE,
     UNSTARTABLE,
 )
-from totemd.ha.status import NodeFitness, Overview, ServiceStatus, marked_texts
+from totemd.ha.status import NodeCondition, NodeFitness, Overview, ServiceStatus, marked_texts
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -60,6 +60,7 @@ _LACKS: Final = {
     CUT_OFF: "service_failover.cut_off",
     NO_GATEWAY: "service_failover.no_gateway",
 }
+_EXPLAINING: Final = {*_LACKS, UNOBSERVED} - {REPLICATION}
 _NO_TAKEOVER: Final = {lack: f"service_failover.{lack}" for lack in ("voters", "votes", "replicas", "node")}
 # These are about the path between a standby and the owner.
 _PATHS: Final = {
@@ -120,13 +121,27 @@ def _down(service: ServiceStatus, by_name: Mapping[str, ServiceStatus]) -> Findi
     return found(code, service=service.name, state=service.state, summary=summary(service), involves=involves)
 
 
+def _open_warnings(node: NodeFitness) -> list[NodeCondition]:
+    return [one for one in node.conditions if one.is_warning and not one.acknowledged]
+
+
+def _about(service: ServiceStatus, node: NodeFitness, condition: NodeCondition, code: str) -> Finding:
+    facts = {"text": condition.text, "what": condition.subject, "warning": condition.id}
+    return found(code, (node.nodeid,), (), service.name, **facts)
+
+
 def _warnings(service: ServiceStatus, node: NodeFitness, codes: Mapping[str, str]) -> Iterator[Finding]:
     """Yield a node's unacknowledged warnings of the kinds in `codes`."""
-    for warning in node.warnings:
-        kind, _, what = warning.id.partition(":")
-        if kind in codes and not warning.acknowledged:
-            facts = {"text": warning.text, "what": what, "warning": warning.id}
-            yield found(codes[kind], (node.nodeid,), (), service.name, **facts)
+    for warning in _open_warnings(node):
+        if warning.kind in codes:
+            yield _about(service, node, warning, codes[warning.kind])
+
+
+def _harms(service: ServiceStatus, node: NodeFitness) -> Iterator[Finding]:
+    """Yield what affects clients now. A kind needs no rule of its own."""
+    for condition in node.conditions:
+        if condition.harms_clients and not condition.acknowledged:
+            yield _about(service, node, condition, _HARMS.get(condition.kind, "services.condition"))
 
 
 def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
@@ -136,13 +151,14 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
     standbys = [node for node in service.nodes if node.nodeid != service.nodeid]
     # A standby that only lacks a file, for example, still tests its path to the owner.
     testing = [node for node in standbys if not node.problem or _is_explained(node)]
-    texts = {one.id: one.text for node in standbys for one in node.warnings if not one.acknowledged}
-    for warning, text in texts.items():
-        kind, _, ip = warning.partition(":")
+    reported = {one.id: one for node in standbys for one in _open_warnings(node)}
+    for warning, condition in reported.items():
+        kind = condition.kind
+        text = condition.text
         if kind not in _PATHS:
             continue
         seeing = [node for node in standbys if any(one.id == warning for one in node.warnings)]
-        failures = {f"{each}:{ip}" for each in (*_OUTAGES, CUT_OFF)}
+        failures = {f"{each}:{condition.subject}" for each in (*_OUTAGES, CUT_OFF)}
         is_reached = any(failures.isdisjoint(one.id for one in node.warnings) for node in testing)
         target = min(seeing, key=lambda node: (not node.reaches_gateway, bool(node.problem)))
         # With UNREACHABLE, the owner itself has answered the standby's ARP or NDP probe.
@@ -161,10 +177,9 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
 
 def _other_warnings(node: NodeFitness) -> str:
     # An outdated disk or a failed trial is the node's problem already.
-    known = (*_HARMS, *_LACKS, *_PATHS, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED)
-    others = (one for one in node.warnings if one.id.partition(":")[0] not in known)
-    # Runners of release 0.2.0 report one warning, without an id.
-    return "; ".join(one.text for one in others if not one.acknowledged) if node.warnings else node.warning
+    known = (*_LACKS, *_PATHS, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED)
+    others = (one for one in _open_warnings(node) if one.kind not in known)
+    return "; ".join(one.text for one in others if not (one.harms_clients or one.is_problem))
 
 
 def _copies(service: ServiceStatus) -> Iterator[Finding]:
@@ -178,11 +193,8 @@ def _copies(service: ServiceStatus) -> Iterator[Finding]:
 
 def _is_explained(node: NodeFitness) -> bool:
     """Return whether the node's problem is a warning that has a rule of its own."""
-    return any(
-        node.problem in warning.text
-        for warning in node.warnings
-        if warning.id.partition(":")[0] in (*_LACKS.keys() - {REPLICATION}, UNOBSERVED) and not warning.acknowledged
-    )
+    kinds = {warning.kind for warning in _open_warnings(node)} & _EXPLAINING
+    return any(condition.is_problem and condition.kind in kinds for condition in node.conditions)
 
 
 def running(overview: Overview) -> list[Finding]:
@@ -192,7 +204,7 @@ def running(overview: Overview) -> list[Finding]:
     more = _and_more(len(services))
     by_name = {service.name: service for service in services}
     failures = [_down(each, by_name) for each in services if is_down(each)]
-    failures += [fault for each in services for node in each.nodes for fault in _warnings(each, node, _HARMS)]
+    failures += [fault for each in services for node in each.nodes for fault in _harms(each, node)]
     failures += [fault for each in services for fault in _path_faults(each, "services")]
     failures += [fault for service in services for fault in _copies(service)]
     return failures or [passed(", ".join(named) + more)]
@@ -276,7 +288,7 @@ def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) ->
             yield found("service_failover.failed", node=node.name, failure=node.last_failure)
         yield from _warnings(service, node, _LACKS)
     yield from _path_faults(service, "service_failover")
-    if warnings := marked_texts((node, _other_warnings(node)) for node in usable if node.warnings or node.warning):
+    if warnings := marked_texts((node, _other_warnings(node)) for node in usable if node.conditions):
         yield found("service_failover.warning", warnings=warnings)
     # A service that is confined to one node is not meant to fail over.
     if service.no_takeover and len(allow or allowed) > 1 and not (stopped and service.lack == "service"):

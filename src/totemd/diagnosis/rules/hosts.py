@@ -357,6 +357,11 @@ RULES: Final = {
         "remove the cause; if the guest cannot continue, run `{command}`, which loses its memory",
         "totemctl service restart {service}",
     ),
+    "services.condition": Rule(
+        "service {service} does not work on {nodes}: {text}",
+        "remove the cause; `{command}` shows the details",
+        "totemctl service status {service}",
+    ),
     "services.address_conflict": Rule(
         "clients may not reach service {service} on {nodes}: {text}",
         "remove {what} from that other host, or give the service another address",

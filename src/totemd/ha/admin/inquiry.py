@@ -130,7 +130,7 @@ def try_guests(
 
 def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> bool:
     def failed(warnings: Iterable[Caveat]) -> set[Caveat]:
-        return {one for one in warnings if one.id.partition(":")[0] == UNSTARTABLE}
+        return {one for one in warnings if one.kind == UNSTARTABLE}
 
     reports = view.placement(name).sightings.fitness if name in view.snapshot.definitions else {}
     return all(

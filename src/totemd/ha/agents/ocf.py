@@ -39,6 +39,7 @@ from totemd.ha.core.model.observation import (
     unlikely,
 )
 from totemd.ha.core.model.templates import Precursors, instance_of
+from totemd.ha.core.model.warning_kinds import MISSING
 from totemd.ha.host_files import ServiceFiles, update
 from totemd.ha.mounts import table
 from totemd.host.clock import clock
@@ -227,9 +228,9 @@ def observe(name: str, adopts: bool, precursors: Precursors) -> Observation:
         raise
     except definitions.Unsafe as error:
         # Before the service exists, nothing else tells where the resource runs.
-        return unable(str(error)) if adopts else maybe_present(str(error))
+        return unable(str(error), MISSING) if adopts else maybe_present(str(error))
     except OperatorError as error:
-        return unable(str(error))
+        return unable(str(error), MISSING)
     return look(name)
 
 

@@ -10,7 +10,7 @@ from typing import Protocol, TypeAlias
 
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import Observation
-from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
+from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ids import NodeId
 from totemd.ownership.migration import Transfer
 from totemd.ownership.rules import Done
@@ -97,15 +97,11 @@ class Workload(Protocol):
 
     @property
     def observation(self) -> Observation:
-        """What the host shows. A service that was present becomes STOPPED only once this has been absent."""
+        """What the host shows, with all conditions. A service that was present becomes STOPPED only once absent."""
 
     @property
     def check_result(self) -> str | None:
         """Why the followed check fails here; empty if it passes or there is none, None until its first result."""
-
-    @property
-    def warnings(self) -> tuple[Caveat, ...]:
-        """All warnings about the service on this host, acknowledged or not."""
 
     @property
     def units(self) -> tuple[ManagedUnit, ...]:

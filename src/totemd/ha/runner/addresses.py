@@ -9,8 +9,9 @@ from typing import Final
 
 import trio
 
+from totemd.ha.core.model.conditions import Condition
+from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment
-from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.warning_kinds import ADDRESS_CONFLICT
 from totemd.ha.runner.address_removal import marker_path, read_marker, remove_floating
 from totemd.ha.runner.floating import FloatingAddress
@@ -179,13 +180,13 @@ class Network:
                         if (index, packed) in answers:
                             answers[index, packed] = mac
 
-    def _link_warnings(self, link: Link, packed: bytes) -> list[Caveat]:
+    def _link_warnings(self, link: Link, packed: bytes) -> list[Condition]:
         if link.is_ethernet and len(packed) in self._protocols:
             return []
-        ip = ip_address(packed)
+        ip = str(ip_address(packed))
         cause = "raw sockets are not available" if link.is_ethernet else f"{link.name} is not Ethernet with ARP"
         text = f"{ip} is neither announced nor probed, because {cause}: clients may be slow to find a new owner"
-        return [Caveat(f"unannounced:{ip}", text)]
+        return [Condition("unannounced", ip, text)]
 
     async def assess(self, addresses: Sequence[str], interface: str, known: Collection[str]) -> Assessment:
         """Find out what adding `addresses` would do. Those in `known` are the service's already, and are not probed."""
@@ -218,10 +219,12 @@ class Network:
         for packed, link in targets.items():
             ip = ip_address(packed)
             if (link.index, packed) not in answers:
-                warnings.append(Caveat(f"unprobed:{ip}", f"{ip} may be in use: cannot send a probe on {link.name}"))
+                warnings.append(
+                    Condition("unprobed", str(ip), f"{ip} may be in use: cannot send a probe on {link.name}")
+                )
             elif mac := answers[link.index, packed]:
                 objections.append(f"{ip} is already in use by the host with MAC address {mac.hex(':')}")
-        return Assessment(problem=problem, objections=tuple(objections), warnings=tuple(warnings))
+        return Assessment(problem=problem, objections=tuple(objections), warnings=as_caveats(warnings))
 
     async def _probe(self, targets: dict[bytes, Link]) -> dict[tuple[int, bytes], bytes]:
         """Return the answering MAC address, or b"", for each target to which a probe could be sent."""
@@ -262,7 +265,7 @@ class AddressGroup:
         """Why an added address is unusable at the moment."""
         self.failure = ""
         """The interruption, once it has lasted too long."""
-        self.warnings: tuple[Caveat, ...] = ()
+        self.warnings: tuple[Condition, ...] = ()
         self._added = self._stray = False
         self._deadline = -inf
         self._interrupted_at, self._patience_s = inf, 0.0
@@ -270,7 +273,7 @@ class AddressGroup:
         self._probe_at = inf
         self._conflicts: dict[str, tuple[bytes, int]] = {}
         """By address: the other host's MAC address, and the number of probes since its last answer."""
-        self._link_warnings: list[Caveat] = []
+        self._link_warnings: list[Condition] = []
         self._published = self._state()
 
     def add(self, deadline: float) -> None:
@@ -440,7 +443,12 @@ class AddressGroup:
 
     def _update_warnings(self) -> None:
         conflicts = [
-            Caveat(f"{ADDRESS_CONFLICT}:{ip}", f"{ip} is also in use by the host with MAC address {mac.hex(':')}")
+            Condition(
+                ADDRESS_CONFLICT,
+                ip,
+                f"{ip} is also in use by the host with MAC address {mac.hex(':')}",
+                harms_clients=True,
+            )
             for ip, (mac, _) in self._conflicts.items()
         ]
         self.warnings = (*conflicts, *self._link_warnings)

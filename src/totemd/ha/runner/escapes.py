@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from totemd.ha import host_files
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.model.warning_kinds import ESCAPES
 from totemd.ha.runner import cgroups
@@ -46,13 +46,14 @@ _HANDS_OVER: Final = re.compile(
 _LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
 
 
-def caveat(name: str, cause: str) -> Caveat:
+def caveat(name: str, cause: str) -> Condition:
     """Return the warning about the unit `name`."""
     if payload_of(name) is Payload.FOREIGN:
         text = f"a kill of {name} does not end what its agent has set up, so two nodes could have it: use --watchdog"
-        return Caveat(f"{ESCAPES}:{name}", text)
-    return Caveat(
-        f"{ESCAPES}:{name}",
+        return Condition(ESCAPES, name, text)
+    return Condition(
+        ESCAPES,
+        name,
         f"the payload of {name} escapes its cgroup ({cause}), so killing the unit may leave it running: "
         "run the payload inside the unit, or use --watchdog",
     )

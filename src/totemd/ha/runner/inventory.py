@@ -16,7 +16,6 @@ from totemd.ha.core.model.definitions import Resources
 from totemd.ha.core.model.inquiries import Neighbour
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
-from totemd.ha.runner.audits.audit import Audit, audit
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.pacing import Pacer
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
@@ -28,9 +27,7 @@ from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread, retry_in_thread
 
 AUDIT_S: Final = 5.0
-"""How often to look for unit files that have changed without a `systemctl daemon-reload`, and to run `audit`."""
-STANDBY_AUDITS: Final = 200
-"""How many stopped services one audit covers. At SERVICES_MAX, each has its turn within half of a result's lifetime."""
+"""How often to look for unit files that have changed without a `systemctl daemon-reload`, and to retry writes."""
 INSTALLERS: Final = 8
 """How many guards are written at once, so that they share the disk's flushes."""
 LOOKS_PER_TURN: Final = 4
@@ -86,9 +83,6 @@ class Subscriber(Protocol):
     def mount_changed(self) -> None:
         """Take note that the mount of the shared files has gone, is still away, or has returned."""
 
-    def audited(self, result: Audit) -> None:
-        """Take the result of the latest audit: what is frozen, and what a start would lack."""
-
 
 class Inventory:
     """The units of all services on this host."""
@@ -118,9 +112,9 @@ class Inventory:
         self._stamps: dict[str, int] = {}
         self._may_reload = True
         self._must_reload = self._reload_refused = False
+        self._owes_writes = False
+        """Whether the last scan could not install or remove a drop-in. No event tells when the disk works again."""
         self._outdated, self._scanned = trio.Event(), trio.Event()
-        self._audit_due = trio.Event()
-        self._audited_at: dict[str, float] = {}
         self._turns = trio.Semaphore(LOOKS_PER_TURN)
         self._urgent_turns = trio.Semaphore(LOOKS_PER_TURN)
         self._pacer = Pacer()
@@ -132,7 +126,7 @@ class Inventory:
     async def run(self) -> None:
         """Follow the host until cancelled."""
         async with trio.open_nursery() as tasks:
-            for task in (self.systemd.run, self._audit, self._audit_units, self._examine_new_units):
+            for task in (self.systemd.run, self._audit, self._examine_new_units):
                 tasks.start_soon(task)
             tasks.start_soon(self.shared_mount.run)
             while True:
@@ -163,7 +157,6 @@ class Inventory:
     def unsubscribe(self, name: str) -> None:
         """Release a service's units."""
         del self._subscribers[name]
-        self._audited_at.pop(name, None)
         self._scopes.pop(name, None)
         self.forget(())
 
@@ -185,11 +178,6 @@ class Inventory:
         self._uncache(units)
         self.is_settled = False
         self._outdated.set()
-
-    def audit_soon(self, name: str) -> None:
-        """Audit a service without the usual pause."""
-        self._audited_at.pop(name, None)
-        self._audit_due.set()
 
     async def take_turn(self, *, is_urgent: bool) -> None:
         """Let only a few callers pass at once. An event that wakes all services would stall the event loop."""
@@ -320,23 +308,8 @@ class Inventory:
             if self._reload_refused:
                 self._must_reload = True
                 self.forget(())
-
-    async def _audit_units(self) -> None:
-        round_at = trio.current_time() + AUDIT_S
-        while True:
-            with trio.move_on_at(round_at):
-                await self._audit_due.wait()
-            self._audit_due = trio.Event()
-            names = self._scopes.keys() & self._subscribers.keys()
-            due = names - self._audited_at.keys()
-            if trio.current_time() >= round_at:
-                round_at = trio.current_time() + AUDIT_S
-                due.update(name for name in names if self._subscribers[name].started_units)
-                due.update(sorted(names - due, key=self._audited_at.__getitem__)[:STANDBY_AUDITS])
-            self._audited_at.update(dict.fromkeys(due, clock()))
-            results = await retry_in_thread(audit, {name: self._scopes[name] for name in due})
-            for name in results.keys() & self._subscribers.keys():
-                self._subscribers[name].audited(results[name])
+            elif self._owes_writes:
+                self._ask_again(())
 
     async def _compare_files(self) -> None:
         before = self._stamps
@@ -499,6 +472,7 @@ class Inventory:
 
     async def _write_guards(self, scopes: Mapping[str, Scope]) -> bool:
         """Make the drop-ins match the scopes. Return whether any has changed."""
+        self._owes_writes = False
         installed = await self._installed()
         wanted: dict[str, _Guard] = {}
         for name, scope in scopes.items():
@@ -516,6 +490,7 @@ class Inventory:
                 changed.update(released)
                 self._must_reload = True
             except OSError as error:
+                self._owes_writes = True
                 self._complain(f"cannot remove the systemd drop-ins of {', '.join(released)}: {error}")
         for unit in {*shared, *(installed.keys() & wanted.keys())}:
             if unit in self._units and self._units[unit].is_held:
@@ -546,6 +521,7 @@ class Inventory:
             try:
                 await in_thread(host_files.install_guard, unit, guard.text, guard.outlasting, essential=True)
             except OSError as error:
+                self._owes_writes = True
                 scopes[guard.service].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
             else:
                 installed.add(unit)

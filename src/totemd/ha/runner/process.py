@@ -27,6 +27,7 @@ from totemd.ha import host_files
 from totemd.ha.core.local.check_times import Standbys, standbys_of
 from totemd.ha.core.local.stalls import Partner
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.model.memory import capacity_mib
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
@@ -43,16 +44,20 @@ from totemd.ha.runner.activation.timers import SharedStamps
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.audits.surveyor import Surveyor
 from totemd.ha.runner.deadman import Deadman
+from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu import attendant
 from totemd.ha.runner.guests.qemu.orders import Order, Reply
+from totemd.ha.runner.hazards import all_hazards
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.notes import Notes
 from totemd.ha.runner.pacing import Heap, Pacer
+from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
-from totemd.ha.runner.workload import Facilities, SystemdWorkload
+from totemd.ha.runner.watches.watchdog_watch import WatchdogWatch
+from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ha.store.flag import FLAG
 from totemd.host import usage
 from totemd.host.clock import clock, sleep_s
@@ -70,7 +75,6 @@ HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 
 POLL_TIMEOUT_S: Final = 5.0
 CONNECT_RETRY_S: Final = 0.5
-WATCHDOG_RECHECK_S: Final = 5.0
 REASON_TIMEOUT_S: Final = 0.5
 HOLD_POLL_S: Final = 0.02
 HOLD_MAX_S: Final = 8.0
@@ -171,11 +175,14 @@ class RunnerProcess:
         )
         self._to_kill: list[Footprint] = []
         self._stamps = SharedStamps(self.write)
+        scheduler = Scheduler(tasks, self._log_rate_limited)
+        for source in (WatchdogWatch(watchdog), *all_hazards()):
+            scheduler.add(source)
         self._facilities = Facilities(
             me.nodeid,
             self._inventory,
             self._network,
-            watchdog,
+            scheduler,
             self._kill,
             deadman,
             self._stamps,
@@ -215,7 +222,7 @@ class RunnerProcess:
         self._leftovers = await retry_in_thread(read_leftovers, essential=True)
         for part in (self._names, self._files, self._inventory, self._network, self._inquiries, self._stamps):
             self._tasks.start_soon(part.run)
-        for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._watch_watchdog):
+        for task in (self._poll, self._wait_for_signal, self._serve_restart_notices):
             self._tasks.start_soon(task)
         self._tasks.start_soon(self._surveyor.run)
         self._tasks.start_soon(self._deadman.run, self._deadman_changed)
@@ -335,17 +342,6 @@ class RunnerProcess:
                     while not self._runner.ready_for_restart:
                         await trio.sleep(HOLD_POLL_S)
 
-    async def _watch_watchdog(self) -> None:
-        while True:
-            await trio.sleep(WATCHDOG_RECHECK_S)
-            users = [name for name, service in self._runner.services.items() if service.definition.terms.watchdog_s]
-            problem = None
-            with suppress(OSError, MemoryError):
-                problem = self._watchdog.problem() if users else None
-            for name in users:
-                if problem != self._workloads[name].watchdog_problem:
-                    self._workloads[name].wake()
-
     def _workload_changed(self, name: str) -> None:
         self._has_news = True
         self._runner.workload_changed(name)
@@ -376,8 +372,10 @@ class RunnerProcess:
             objections += (f"the running service would fail, because {failure}",)
         if (workload := self._workloads.get(name)) and workload.resources.units == resources.units:
             guests = workload.guests
-            await guests.examine(afresh=True)
-            units = replace(units, warnings=units.warnings + guests.warnings, qemu_version=guests.qemu_version)
+            warnings = as_caveats(await guests.look(afresh=True))
+            # The asker waits until the node's report says the same.
+            guests.wake()
+            units = replace(units, warnings=units.warnings + warnings, qemu_version=guests.qemu_version)
             why_not_live, why_not_saved = await guests.obstacles(name)
             units = replace(units, why_not_live=why_not_live, why_not_saved=why_not_saved)
         check_failure = ""

@@ -8,10 +8,11 @@ from urllib.parse import urlsplit
 import trio
 
 from totemd.errors import OperatorError
+from totemd.ha.core.model.conditions import Condition, bar_among
 from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervision
+from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.observation import Observation, combine
-from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
 from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, UNSTARTABLE
 from totemd.ha.definitions import StoreUnavailable
@@ -31,17 +32,18 @@ TRIAL_S: Final = 5.0
 """The longest timeout of a followed check during an inquiry."""
 
 
-def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
+def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Condition]:
     """Yield all warnings about a service's units."""
     yield from scope.caveats
     for name, member in scope.members.items():
         unit = member.unit
         if scope.ends_by_itself(name):
             text = f"{name} has Type=oneshot, so it counts as failed when its command ends: set RemainAfterExit=yes"
-            yield Caveat(f"oneshot:{name}", text)
+            yield Condition("oneshot", name, text)
         if unit.kill_mode in ("none", "process") and not unit.payload:
-            yield Caveat(
-                f"kill-mode:{name}",
+            yield Condition(
+                "kill-mode",
+                name,
                 f"{name} has KillMode={unit.kill_mode}, "
                 "but totemd-services will still kill any processes that remain after the unit stops",
             )
@@ -50,29 +52,31 @@ def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
         if unit.handover:
             yield escapes.caveat(name, unit.handover)
         elif unit.kind == "mount":
-            yield Caveat(
-                f"{MOUNT}:{name}",
+            yield Condition(
+                MOUNT,
+                name,
                 f"{name} is a mount. If unmounting it hangs during a failover, it is active on two nodes: "
                 "use --watchdog for a shared disk",
             )
         elif unit.is_device:
             text = f"{name} activates a disk. If its stop hangs during a failover, two nodes have it: use --watchdog"
-            yield Caveat(f"{MOUNT}:{name}", text)
+            yield Condition(MOUNT, name, text)
         elif unit.needs_stop_command:
-            yield Caveat(
-                f"stop-command:{name}",
+            yield Condition(
+                "stop-command",
+                name,
                 f"{name} has RemainAfterExit=yes, so only its stop command may end it. If that is slow during a "
                 "failover, the unit is active on two nodes: use --watchdog",
             )
 
 
-def weigh_obstacles(probed: Mapping[str, Observation]) -> tuple[str, list[Caveat]]:
+def weigh_obstacles(probed: Mapping[str, Observation]) -> tuple[str, list[Condition]]:
     """Return what rules out a start here, and warnings for the obstacles that may be wrong."""
     certain = []
     forecasts = []
     for unit_name, seen in probed.items():
-        if seen.is_forecast:
-            forecasts.append(Caveat(f"{UNSTARTABLE}:{unit_name}", f"the start may fail, because {seen.obstacle}"))
+        if seen.obstacle and not bar_among(seen.conditions):
+            forecasts.append(Condition(UNSTARTABLE, unit_name, f"the start may fail, because {seen.obstacle}"))
         else:
             certain.append(seen)
     return combine(*certain).obstacle, forecasts
@@ -130,7 +134,7 @@ async def assess(
     # Release 0.4.0 accepted these units. OWN-14 makes them safe without a refusal.
     tolerated = {f"{ESCAPES}:{unit_name}" for unit_name in handed_over.through_helpers}
     refusable = (caveat for caveat in warnings.values() if caveat.id not in tolerated)
-    hazards = [caveat.text for caveat in refusable if caveat.id.partition(":")[0] in unsafe]
+    hazards = [caveat.text for caveat in refusable if caveat.kind in unsafe]
     managed = (replace(unit, may_return=unit.name in handed_over.returning) for unit in scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
@@ -142,7 +146,7 @@ async def assess(
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), obstacle),
         objections=(*scope.conflicts, *objections),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
-        warnings=tuple(warnings.values()),
+        warnings=as_caveats(warnings.values()),
         units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in managed),
         active=tuple(unit.name for unit in members if unit.name in active),
         dependents=tuple(unit.name for unit in dependents),

@@ -8,8 +8,9 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from enum import IntEnum
 from typing import TypeAlias
 
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Resources
-from totemd.ha.core.model.reports import Caveat, ManagedUnit
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload
 from totemd.ha.runner.units import Unit, is_manageable, template_of
 from totemd.record import record, replace
@@ -65,7 +66,7 @@ class Scope:
         self.conflicts: list[str] = []
         """Units that this service cannot do without, but that another one has, as error messages."""
         self.problems: list[str] = []
-        self.caveats: list[Caveat] = []
+        self.caveats: list[Condition] = []
         self.has_former_members = False
         self.ties: set[str] = set()
         """The unlisted units that the search has met. It matters whether another service has them."""
@@ -170,7 +171,7 @@ def _note_common_disks(names: dict[Scope, str]) -> None:
                 if other is not scope:
                     text = f"{name} is on the same disk as {unit.name} of service {names[other]}, so a stop of one "
                     text += "service may end the other, and two nodes may mount the disk: make them one service"
-                    scope.caveats.append(Caveat(f"common-disk:{name}", text))
+                    scope.caveats.append(Condition("common-disk", name, text))
 
 
 class _Search:
@@ -285,7 +286,7 @@ class _Search:
             f"{tie} {unit.name}, which stays active on every node because {cause}: "
             "list it with --unit if it is part of the service, or with --shared if it is not"
         )
-        self._scope.caveats.append(Caveat(f"unmanaged-{unit.kind}:{unit.name}", text))
+        self._scope.caveats.append(Condition(f"unmanaged-{unit.kind}", unit.name, text))
 
     async def _host_relies_on(self, unit: Unit) -> bool:
         dependents = [await self._describe(name) for name in unit.dependents]
@@ -306,7 +307,7 @@ class _Search:
         if unit.kind == "mount" or unit.name in member.triggers or (unit.name in member.requires and not is_listed):
             self._scope.conflicts.append(text)
         else:
-            self._scope.caveats.append(Caveat(f"other-service:{unit.name}", text))
+            self._scope.caveats.append(Condition("other-service", unit.name, text))
 
     async def finish(self) -> None:
         scope, request = self._scope, self._request

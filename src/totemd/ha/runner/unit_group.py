@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.observation import (
     CLEAR,
     Observation,
@@ -14,7 +15,7 @@ from totemd.ha.core.model.observation import (
     maybe_present,
     present,
 )
-from totemd.ha.core.model.reports import Caveat, ManagedUnit
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
@@ -211,11 +212,11 @@ class UnitGroup:
             has_escaped = unit.escapes or unit.name in self.escaped
             yield replace(unit, escapes=has_escaped, may_return=self.supervised.may_return(unit.name))
 
-    def supervision_warnings(self) -> list[Caveat]:
+    def supervision_warnings(self) -> list[Condition]:
         """Return the warnings about payloads that a node could run without noticing."""
         cause = "some of its processes have left its cgroup: run the payload inside the unit"
         unexplained = (name for name, member in self.scope.members.items() if not member.unit.handover)
-        return [*(unguarded(name, cause) for name in unexplained if name in self.escaped), *self.supervised.warnings]
+        return [unguarded(name, cause) for name in unexplained if name in self.escaped]
 
     # Stopping
 

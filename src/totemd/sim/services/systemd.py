@@ -163,7 +163,6 @@ class SimulatedWorkload:
     lacks_mount = False
     started_versions = ()
     overdue_s = 0.0
-    warnings = ()
     transfer = Transfer()
     purpose: Purpose | None = None
 

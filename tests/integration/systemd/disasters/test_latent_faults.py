@@ -135,6 +135,42 @@ def test_every_node_names_the_fault_and_the_advice_repairs_it(make_site, victim,
     site.assert_safe()
 
 
+def test_a_host_without_space_is_not_ready_until_it_has_space_again(make_site):
+    def service():
+        return json.loads(site.shell("n3", "totemctl service list --json"))["services"][0]
+
+    def expect(**bars):
+        def found():
+            nodes = service()["nodes"]
+            assert all(not (node["ready"] and node["problem"]) for node in nodes)
+            barred = {node["name"]: [one["kind"] for one in node["conditions"] if one["is_problem"]] for node in nodes}
+            ready = {node["name"] for node in nodes if node["ready"]}
+            return {name: kinds[0] for name, kinds in barred.items() if kinds}, ready
+
+        assert wait_until(lambda: found() == (bars, {"n2", "n3"} - bars.keys()), 60, 1), service()
+
+    site = make_site(3, failure_timeout_s=5)
+    expect()
+    before = service()
+    for name in site.members:
+        site.shell(name, "mount -o remount,size=40m /run; cat /dev/zero >/run/big; true")
+    expect(n1="disk-space", n2="disk-space", n3="disk-space")
+    assert service()["no_takeover"]
+    for name in site.members:
+        site.shell(name, "rm /run/big")
+    expect()
+
+    # A guard that cannot be written. The cure changes no file, and so causes no event.
+    guards = "/etc/systemd/system/app.service.d"
+    site.shell("n2", "mkdir /tmp/full; mount -t tmpfs -o size=4k full /tmp/full; echo >/tmp/full/big")
+    site.shell("n2", f"mount --bind /tmp/full {guards}")
+    expect(n2="unit")
+    site.shell("n2", "mount -o remount,size=1m /tmp/full")
+    expect()
+    assert (service()["state"], service()["token"]) == ("running", before["token"])
+    site.assert_safe()
+
+
 def test_a_mount_that_is_turned_off_is_no_fault_and_health_leaves_no_trace(make_site):
     site = make_site(3)
     start_mounts(site)

@@ -79,8 +79,7 @@ def partner(context: Context) -> Partner:
 def _stalled_elsewhere(context: Context) -> frozenset[str]:
     stalled = set()
     for nodeid, fitness in context.placement.sightings.fitness.items():
-        for warning in fitness.warnings:
-            kind, _, resource = warning.id.partition(":")
-            if kind == STALLED_STANDBY and nodeid != context.nodeid:
-                stalled.add(resource)
+        for condition in fitness.conditions:
+            if condition.kind == STALLED_STANDBY and condition.subject and nodeid != context.nodeid:
+                stalled.add(condition.subject)
     return frozenset(stalled)

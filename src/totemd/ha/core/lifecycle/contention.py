@@ -7,7 +7,7 @@ from totemd.ha.core.lifecycle.context import Context, Role
 from totemd.ha.core.lifecycle.examination import was_examined
 from totemd.ha.core.lifecycle.leaving import STOPPED_BY_ADMINISTRATOR, release
 from totemd.ha.core.local.situation import Situation
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.warning_kinds import STRAY_COPY
 from totemd.ha.core.placing import reasons
 from totemd.ha.core.ports import Purpose, Stop
@@ -53,7 +53,7 @@ def _stop_stray(context: Context) -> None:
     reason = context.workload.detail
     if not context.workload.observation.is_only_suspected:
         reason = f"the service was started outside the cluster's control ({reason})"
-        context.incidents.warn(Caveat(f"{STRAY_COPY}:{context.name}", f"a copy had to be stopped, because {reason}"))
+        context.incidents.warn(Condition(STRAY_COPY, context.name, f"a copy had to be stopped, because {reason}"))
     kill_at = context.timer.now + context.definition.terms.stop_s
     context.begin_stop(Stop(Purpose.DEADLINE, reason, kill_at=kill_at))
 

@@ -3,7 +3,7 @@
 from math import ceil
 
 from totemd.ha.core.lifecycle.context import Context
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.warning_kinds import LATE_STOP
 from totemd.ownership.states import INACTIVE
 
@@ -49,6 +49,6 @@ class LateStop:
                 f"for up to {ceil(10 * overlap_s) / 10:.1f} s; check its data"
             )
             # The time is in the id, so that an acknowledgement does not hide the next one.
-            context.incidents.warn(Caveat(f"{LATE_STOP}:{context.timer.now:.0f}", text))
+            context.incidents.warn(Condition(LATE_STOP, f"{context.timer.now:.0f}", text))
             context.host.note(context.name, "failed", text)
         self._overdue_s = 0.0

@@ -3,19 +3,21 @@
 from totemd.ha.core.lifecycle import promises
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.local.situation import Situation
+from totemd.ha.core.model.conditions import Condition, Effect, bar_among
+from totemd.ha.core.model.entries import with_findings
 from totemd.ha.core.model.observation import Ability, Observation, combine, unlikely
-from totemd.ha.core.model.reports import Caveat, Fitness
-from totemd.ha.core.model.warning_kinds import UNOBSERVED
+from totemd.ha.core.model.reports import Fitness
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, UNOBSERVED
 from totemd.ha.core.placing.risks import is_lifted_by_fencing
 from totemd.ownership.states import State
 
 
-def _doubt(context: Context) -> Caveat | None:
+def _doubt(context: Context) -> Condition | None:
     """Return a warning if this host may have a copy, although the runner has neither started nor seen one."""
     seen = context.workload.observation
     if not (context.is_stopped and seen.suggests_copy):
         return None
-    return Caveat(f"{UNOBSERVED}:{context.nodeid}", f"a copy cannot be ruled out, because {seen.evidence}")
+    return Condition(UNOBSERVED, str(context.nodeid), f"a copy cannot be ruled out, because {seen.evidence}")
 
 
 def _is_unobserved(context: Context) -> bool:
@@ -30,12 +32,20 @@ def may_give_up(context: Context) -> bool:
     return is_known or not _is_unobserved(context)
 
 
-def problem(context: Context) -> str:
-    """Return why this node cannot run the service, or "" if it can."""
+def _own_bar(context: Context) -> Condition | None:
+    """Return what this runner's past holds against a start, whatever the host shows."""
     workload = context.workload
     if workload.condition is State.BLOCKED:
-        return f"the service did not stop: {workload.detail}"
-    return context.incidents.problem or workload.observation.veto
+        return Condition("blocked", "", f"the service did not stop: {workload.detail}", Effect.BARS)
+    if cause := context.incidents.problem:
+        return Condition("given-up", "", cause, Effect.BARS)
+    return None
+
+
+def problem(context: Context) -> str:
+    """Return why this node cannot run the service, or "" if it can."""
+    bar = _own_bar(context) or context.workload.observation.bar
+    return bar.text if bar else ""
 
 
 def fitness(context: Context, situation: Situation, now: float) -> Fitness | None:
@@ -50,38 +60,45 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
     if is_pending and is_accounted_for and not is_unobserved:
         return None
 
-    obstacle = situation.leaving.reason if situation.leaving else problem(context)
     power_fenced = context.nodeid in context.placement.fenceable and promises.risks(context).needs_power_off
-    warnings = _warnings(context, power_fenced=power_fenced)
-    accepted = [warning for warning in warnings if warning.id in context.definition.acknowledged]
-    unaccepted = [warning for warning in warnings if warning not in accepted]
-    return Fitness(
+    seen = _observation(context)
+    conditions = _conditions(context, situation, seen)
+    if power_fenced and context.nodeid in context.placement.switchable:
+        conditions = [one for one in conditions if not (one.is_warning and is_lifted_by_fencing(one))]
+    bar = bar_among(conditions)
+    entry = Fitness(
         context.name,
         context.definition.revision,
-        problem=obstacle or context.followed.problem,
-        warning="; ".join(warning.text for warning in unaccepted),
         stray=is_unobserved or not (is_accounted_for or context.ownership.may_inherit(now)),
         failures=len(context.incidents.failures),
         last_failure=context.incidents.last_cause,
-        # A report that is too large loses the last ones.
-        warnings=(*unaccepted, *accepted),
         units=workload.units,
         exposure=workload.exposure,
-        check_fails=bool(context.followed.failure) and not obstacle,
+        check_fails=bool(context.followed.failure) and bar is not None and bar.kind == FOLLOWED_CHECK,
         power_fenced=power_fenced,
-        observation=_observation(context),
         unobserved=is_unobserved,
         has_receiver=workload.transfer.has_receiver,
     )
+    return with_findings(entry, seen, conditions, context.definition.acknowledged)
 
 
-def _warnings(context: Context, *, power_fenced: bool) -> list[Caveat]:
-    warnings = [*context.workload.warnings, *context.incidents.warnings]
+def _conditions(context: Context, situation: Situation, seen: Observation) -> list[Condition]:
+    """Return the runner's conditions and the host's. Of two equal bars, the earlier is the node's problem."""
+    conditions = []
+    if situation.leaving:
+        conditions.append(Condition("leaving", "", situation.leaving.reason, Effect.BARS))
+    if bar := _own_bar(context):
+        conditions.append(bar)
     if doubt := _doubt(context):
-        warnings.insert(0, doubt)
-    if power_fenced and context.nodeid in context.placement.switchable:
-        return [warning for warning in warnings if not is_lifted_by_fencing(warning)]
-    return warnings
+        conditions.append(doubt)
+    conditions += seen.conditions
+    conditions += context.incidents.warnings
+    if (bar := seen.bar) and bar not in conditions:
+        conditions.append(bar)
+    # A followed check fails on most standbys, and must not hide a real obstacle.
+    if context.followed.problem and not bar_among(conditions):
+        conditions.append(Condition(FOLLOWED_CHECK, "", context.followed.problem, Effect.BARS))
+    return conditions
 
 
 def _observation(context: Context) -> Observation:
@@ -89,5 +106,5 @@ def _observation(context: Context) -> Observation:
     seen = context.workload.observation
     cause = context.incidents.failed_start
     if cause and not context.is_owner:
-        return combine(seen, unlikely(f"the last start on this node failed: {cause}", Ability.UNKNOWN))
+        return combine(seen, unlikely(f"the last start on this node failed: {cause}", Ability.UNKNOWN, "failed-start"))
     return seen

@@ -3,7 +3,7 @@
 from math import inf
 from typing import Final
 
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.warning_kinds import LATE_STOP, MOVE_REFUSED
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.record import record
@@ -38,7 +38,7 @@ class Incidents:
         self.failures: list[_Failure] = []
         self.failed_start = ""
         """Why a start has failed here, until the service runs on any node. Time alone cures no mistake."""
-        self._warnings: dict[str, tuple[float, Caveat]] = {}
+        self._warnings: dict[str, tuple[float, Condition]] = {}
         self._abandoned = ""
         self._failed_at = -inf
         self._unmounted_at: float | None = None
@@ -47,7 +47,7 @@ class Incidents:
         self._stopped = Stopwatch(timer)
 
     @property
-    def warnings(self) -> tuple[Caveat, ...]:
+    def warnings(self) -> tuple[Condition, ...]:
         return tuple(warning for _, warning in self._warnings.values())
 
     @property
@@ -75,7 +75,7 @@ class Incidents:
 
     def refuse_move(self, name: str, text: str) -> None:
         """Keep the service `name` here for a while, although it is to move."""
-        self.warn(Caveat(f"{MOVE_REFUSED}:{name}", text))
+        self.warn(Condition(MOVE_REFUSED, name, text))
 
     def forget_refusal(self) -> None:
         """Let the next move be tried."""
@@ -132,9 +132,9 @@ class Incidents:
         self._abandoned = cause
         self._stopped.reset()
 
-    def warn(self, warning: Caveat) -> None:
+    def warn(self, warning: Condition) -> None:
         """Show `warning` for STRAY_WARNING_S, in place of an earlier one of its kind."""
-        self._warnings[warning.id.partition(":")[0]] = self._timer.now + STRAY_WARNING_S, warning
+        self._warnings[warning.kind] = self._timer.now + STRAY_WARNING_S, warning
 
     def expire(self, *, stopped: bool, moved: bool, can_move: bool) -> None:
         """Forget what is over. `moved` and `can_move` say whether another node owns the service, or could."""

@@ -1,14 +1,19 @@
-"""What a host shows of a service: whether any of it is there, and whether it could start (OWN-31).
-
-Every part of a service reports in this form, and `combine` makes the node's one observation from theirs.
-"""
+"""What a host shows of a service: whether any of it is there, and its conditions (OWN-31)."""
 
 from enum import StrEnum
 from typing import Final
 
+from totemd.ha.core.model.conditions import (
+    EVIDENCE_LENGTH_MAX,
+    Condition,
+    Effect,
+    bar_among,
+    first,
+    gravest,
+    if_any,
+)
+from totemd.ha.core.model.warning_kinds import NOT_EXAMINED, UNFIT, UNOBSERVED
 from totemd.record import record
-
-EVIDENCE_LENGTH_MAX: Final = 300
 
 
 class Activity(StrEnum):
@@ -34,19 +39,13 @@ class Observation:
     activity: Activity = Activity.ABSENT
     evidence: str = ""
     """What is active, or why that is unknown."""
-    ability: Ability = Ability.ABLE
-    obstacle: str = ""
-    """What would make a start fail, or why that is unknown."""
+    conditions: tuple[Condition, ...] = ()
     has_lapsed: bool = False
     """Whether the activity is unknown only because the runner cannot look, after it last saw the service absent."""
-    is_forecast: bool = False
-    """Whether the obstacle is a prediction that may be wrong, so that a start is worth trying as the last resort."""
-    is_pending: bool = False
-    """Whether a part has yet to give its first result, and soon will."""
-    max_age_s: int = 0
-    """The age at which the runner would have made it unknown; 0 if it follows events, or the bound is not known."""
     was_present: bool = False
     """Whether the runner cannot look, after it last saw the service present."""
+    max_age_s: int = 0
+    """The age at which the runner would have made it unknown; 0 if it follows events, or the bound is not known."""
 
     @property
     def is_absent(self) -> bool:
@@ -67,15 +66,45 @@ class Observation:
         return self.suggests_copy and not (self.is_present or self.was_present)
 
     @property
+    def warnings(self) -> tuple[Condition, ...]:
+        return tuple(condition for condition in self.conditions if condition.is_warning)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether a part has yet to give its first result, and soon will."""
+        return first(self.conditions, Effect.PENDING) is not None
+
+    @property
+    def ability(self) -> Ability:
+        worst = gravest(self.conditions)
+        if worst is None:
+            return Ability.ABLE
+        return Ability.UNABLE if worst.is_certain else Ability.UNKNOWN
+
+    @property
+    def obstacle(self) -> str:
+        """What would make a start fail, or why that is unknown."""
+        worst = gravest(self.conditions)
+        return worst.text if worst else ""
+
+    @property
+    def bar(self) -> Condition | None:
+        """Why this node must not even try a start."""
+        if barring := bar_among(self.conditions):
+            return barring
+        if self.activity is Activity.UNKNOWN:
+            return Condition(UNOBSERVED, "", self.evidence, Effect.BARS, is_certain=False)
+        return None
+
+    @property
     def veto(self) -> str:
-        """Why this node must not even try a start; empty if it may."""
-        if self.ability is not Ability.ABLE and not self.is_forecast:
-            return self.obstacle
-        return self.evidence if self.activity is Activity.UNKNOWN else ""
+        """The sentence for `bar`; empty without one."""
+        bar = self.bar
+        return bar.text if bar else ""
 
 
 CLEAR: Final = Observation()
-"""Nothing is active, and nothing is in the way of a start."""
+"""Nothing is active, and nothing is amiss."""
 
 
 def present(evidence: str) -> Observation:
@@ -97,54 +126,51 @@ def unseen(evidence: str, last: Observation) -> Observation:
     )
 
 
-def unable(obstacle: str) -> Observation:
+def unable(obstacle: str, kind: str = UNFIT) -> Observation:
     """A start would fail, or do harm."""
-    return Observation(ability=Ability.UNABLE, obstacle=obstacle[:EVIDENCE_LENGTH_MAX]) if obstacle else CLEAR
+    return Observation(conditions=if_any(kind, obstacle, Effect.BARS))
 
 
-def maybe_unable(obstacle: str) -> Observation:
+def maybe_unable(obstacle: str, kind: str = UNFIT) -> Observation:
     """There is no telling whether a start would work."""
-    return Observation(ability=Ability.UNKNOWN, obstacle=obstacle[:EVIDENCE_LENGTH_MAX]) if obstacle else CLEAR
+    return Observation(conditions=if_any(kind, obstacle, Effect.BARS, is_certain=False))
 
 
-def unlikely(obstacle: str, ability: Ability = Ability.UNABLE) -> Observation:
+def unlikely(obstacle: str, ability: Ability = Ability.UNABLE, kind: str = UNFIT) -> Observation:
     """A start is not expected to work, but trying does no harm."""
-    if not obstacle:
-        return CLEAR
-    return Observation(ability=ability, obstacle=obstacle[:EVIDENCE_LENGTH_MAX], is_forecast=True)
+    return Observation(conditions=if_any(kind, obstacle, Effect.LAST_RESORT, is_certain=ability is Ability.UNABLE))
 
+
+_NOT_CHECKED: Final = "the node has not yet checked whether it can run the service"
 
 UNEXAMINED: Final = Observation(
     Activity.UNKNOWN,
     "the node has not yet looked for the service",
-    Ability.UNKNOWN,
-    "the node has not yet checked whether it can run the service",
+    if_any(NOT_EXAMINED, _NOT_CHECKED, Effect.BARS, is_certain=False),
 )
 
-
-PENDING: Final = Observation(ability=Ability.UNKNOWN, obstacle=UNEXAMINED.obstacle, is_forecast=True, is_pending=True)
+PENDING: Final = Observation(conditions=if_any(NOT_EXAMINED, _NOT_CHECKED, Effect.PENDING, is_certain=False))
 
 
 def combine(*parts: Observation) -> Observation:
-    """Return the observation of a whole: the worst activity and the worst ability. Among equals, the first counts."""
+    """Return the observation of a whole: the first of the worst activities, and all conditions."""
     most_active = max(parts, key=_activity_rank, default=CLEAR)
-    least_able = max(parts, key=_obstacle_rank, default=CLEAR)
+    conditions: dict[object, Condition] = {}
+    max_age_s = 0
+    for part in parts:
+        max_age_s = max(max_age_s, part.max_age_s)
+        for condition in part.conditions:
+            # A warning is known by its id. Of two with the same id, the later text counts.
+            conditions[condition.id if condition.is_warning else condition] = condition
     return Observation(
         most_active.activity,
         most_active.evidence,
-        least_able.ability,
-        least_able.obstacle,
+        tuple(conditions.values()),
         most_active.has_lapsed,
-        least_able.is_forecast,
-        any(part.is_pending for part in parts),
-        max((part.max_age_s for part in parts), default=0),
         most_active.was_present,
+        max_age_s,
     )
 
 
 def _activity_rank(part: Observation) -> tuple[bool, ...]:
     return part.is_present, part.suggests_copy, not part.is_absent
-
-
-def _obstacle_rank(part: Observation) -> tuple[bool, ...]:
-    return part.ability is not Ability.ABLE, not part.is_forecast, part.ability is Ability.UNABLE

@@ -2,7 +2,8 @@
 
 from typing import Final
 
-from totemd.ha.core.model.observation import UNEXAMINED, Observation
+from totemd.ha.core.model.conditions import Condition
+from totemd.ha.core.model.observation import UNEXAMINED, Ability, Activity
 from totemd.ha.core.model.templates import payload_of
 from totemd.ids import NodeId
 from totemd.record import record
@@ -25,11 +26,15 @@ class DeviceReport:
 
 @record
 class Caveat:
-    """A warning about a service on one node."""
+    """A warning about a service on one node, in the form that all releases read."""
 
     id: str
-    """KIND:SUBJECT, such as "kill-mode:ssh.service". It is the same on all nodes and in all releases."""
+    """As in `Condition`."""
     text: str
+
+    @property
+    def kind(self) -> str:
+        return self.id.partition(":")[0]
 
 
 @record
@@ -99,8 +104,26 @@ class Exposure:
 
 
 @record
+class StoredObservation:
+    """An `Observation` as it is stored. For release 0.5.0, it has the gravest condition in four fields."""
+
+    activity: Activity = Activity.ABSENT
+    evidence: str = ""
+    ability: Ability = Ability.ABLE
+    obstacle: str = ""
+    has_lapsed: bool = False
+    is_forecast: bool = False
+    is_pending: bool = False
+    max_age_s: int = 0
+    was_present: bool = False
+
+
+@record
 class Fitness:
-    """A node's report on whether it can run a particular highly available service."""
+    """A node's report on whether it can run a particular highly available service.
+
+    `problem`, `warning` and `warnings` repeat `conditions` for earlier releases. `entries` translates both ways.
+    """
 
     name: str
     revision: int = 0
@@ -119,12 +142,16 @@ class Fitness:
     """Whether `problem` is only that the followed check fails, which is normal on a standby."""
     power_fenced: bool = False
     """Whether the service relies on the node's fence device."""
-    observation: Observation = UNEXAMINED
-    """`problem` and `stray` follow from it. Release 0.4.0 reads and writes only those."""
+    observation: StoredObservation = StoredObservation(
+        Activity.UNKNOWN, UNEXAMINED.evidence, Ability.UNKNOWN, UNEXAMINED.obstacle
+    )
+    """`stray` follows from it. Release 0.4.0 writes none."""
     unobserved: bool = False
     """Whether `stray` is set only because the node cannot rule out a copy (OWN-33)."""
     has_receiver: bool = False
     """As in `Transfer`. An owner record can still tell of a migration long after its receiver has ended."""
+    conditions: tuple[Condition, ...] = ()
+    """All of them, the gravest first, and the acknowledged ones last."""
 
 
 @record

@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, Resources, validate_name
+from totemd.ha.core.model.entries import with_conditions
 from totemd.ha.core.model.paths import AMENDMENTS, DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, amendment_path
 from totemd.ha.core.model.reports import Amendment, DeviceReport, Fitness, NodeReport
 from totemd.ids import NodeId
@@ -38,7 +39,7 @@ class ParsedFile:
                 self.document = decode(OwnerRecord, data)
             elif directory == NODES and self.name.isdigit():
                 self.document = report = decode(NodeReport, data)
-                self.fitness = {one.name: one for one in report.services}
+                self.fitness = {one.name: with_conditions(one) for one in report.services}
             elif directory == AMENDMENTS:
                 self.document = decode(Amendment, data)
             elif directory == FENCE_DEVICES and self.name.isdigit() and self.name[0] != "0":
@@ -65,7 +66,7 @@ class Snapshot:
         self.owners: dict[str, OwnerRecord] = {}
         self.reports: dict[NodeId, NodeReport] = {}
         self.fitness: dict[NodeId, Mapping[str, Fitness]] = {}
-        """The entries of each report, by service name."""
+        """The entries of each report, by service name. Unlike in `reports`, those of release 0.5.0 have conditions."""
         self.report_versions: dict[NodeId, int] = {}
         """The file version of each report, or of its last amendment."""
         self._sources: dict[NodeId, list[ParsedFile]] = {}
@@ -109,11 +110,11 @@ class Snapshot:
             self.reports[nodeid] = previous.reports[nodeid]
             self.fitness[nodeid] = previous.fitness[nodeid]
             return
-        entries = dict(self.fitness[nodeid])
+        entries = {one.name: one for one in report.services}
         for amendment in amendments:
             amendment.apply_to(entries)
         self.reports[nodeid] = replace(report, services=tuple(entries.values()))
-        self.fitness[nodeid] = entries
+        self.fitness[nodeid] = {name: with_conditions(one) for name, one in entries.items()}
 
     def _add(self, file: ParsedFile) -> str:
         name, document = file.name, file.document

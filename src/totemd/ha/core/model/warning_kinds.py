@@ -1,4 +1,4 @@
-"""The kinds of warning about a service. A warning's id is KIND:SUBJECT."""
+"""The kinds of condition that more than one module knows. Any other kind is defined beside its source."""
 
 from typing import Final
 
@@ -42,6 +42,13 @@ STRAY_COPY: Final = "stray"
 UNOBSERVED: Final = "unobserved"
 LATE_STOP: Final = "late-stop"
 """The warning that an old owner has missed its deadline."""
+UNWATCHED: Final = "unwatched"
+"""A source's result has expired."""
+# The kinds that concern a service as a whole, and so are no warnings.
+UNFIT: Final = "unfit"
+"""A part objects to a start, or a report of release 0.5.0 does not say what does."""
+NOT_EXAMINED: Final = "not-examined"
+FOLLOWED_CHECK: Final = "followed-check"
 
 
 def is_momentary(warning: str) -> bool:

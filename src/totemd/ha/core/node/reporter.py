@@ -44,6 +44,10 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
             warning=fitness.warning[:length],
             last_failure=fitness.last_failure[:length],
             warnings=tuple(Caveat(one.id, one.text[:length]) for one in fitness.warnings[:count]),
+            conditions=tuple(
+                replace(one, evidence=one.evidence[:length], remedy=one.remedy[:length])
+                for one in fitness.conditions[:count]
+            ),
             units=units,
             observation=replace(seen, evidence=seen.evidence[: length // 4], obstacle=seen.obstacle[: length // 4]),
             exposure=replace(exposure, listeners=exposure.listeners[:count], mirrors=exposure.mirrors[:count]),

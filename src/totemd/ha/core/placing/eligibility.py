@@ -4,18 +4,18 @@ import shlex
 from collections.abc import Collection
 from typing import Final
 
+from totemd.ha.core.model.conditions import Condition, Effect, bar_among, first, gravest, in_force
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.entries import observation_in
 from totemd.ha.core.model.observation import (
     UNEXAMINED,
     Ability,
     Observation,
     combine,
-    maybe_unable,
     present,
     unable,
-    unlikely,
 )
-from totemd.ha.core.model.warning_kinds import CUT_OFF, MISSING, PORT_TAKEN, UNGUARDED, UNSTARTABLE
+from totemd.ha.core.model.warning_kinds import UNGUARDED, UNSTARTABLE
 from totemd.ha.core.placing.risks import accepts_second_copy
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
@@ -28,8 +28,7 @@ DRAINED: Final = "the node is drained"
 SHUTTING_DOWN: Final = "the node is shutting down"
 TOO_OLD: Final = f"its totemd-services is older than release {PREVIOUS}: upgrade the node"
 _STRAY: Final = "some of its units or addresses are active"
-_FORECASTS: Final = (MISSING, PORT_TAKEN, CUT_OFF)
-"""The kinds of warning that predict a failed or useless start, unless an administrator has acknowledged them."""
+_FORECASTS: Final = (Effect.LAST_RESORT, Effect.LEAVES)
 
 
 class Eligibility:
@@ -70,6 +69,30 @@ class Eligibility:
 
     def obstacle(self, nodeid: NodeId) -> str:
         """Return why a node cannot run the service, or "" if it can."""
+        if exclusion := self._exclusion(nodeid):
+            return exclusion
+        if bar := bar_among(self.conditions(nodeid)):
+            return bar.text
+        return self._doubts.get(nodeid, "")
+
+    def conditions(self, nodeid: NodeId) -> tuple[Condition, ...]:
+        """Return what a node reports, apart from the warnings that are acknowledged."""
+        fitness = self._sightings.fitness.get(nodeid)
+        if fitness is None:
+            return ()
+        return in_force(fitness.conditions, self._definition.acknowledged)
+
+    def cause(self, nodeid: NodeId) -> Condition | None:
+        """Return the condition for which a node is ruled out or a last resort, if it is for one."""
+        conditions = self.conditions(nodeid)
+        if not conditions or self._exclusion(nodeid):
+            return None
+        if nodeid in self._doubts:
+            return None
+        return gravest(conditions)
+
+    def _exclusion(self, nodeid: NodeId) -> str:
+        """Return what rules a node out, whatever its conditions."""
         if ban := self.ban(nodeid):
             return ban
         report = self._sightings.reports.get(nodeid)
@@ -79,15 +102,15 @@ class Eligibility:
             return TOO_OLD
         fitness = self._sightings.fitness.get(nodeid)
         if report.leaving:
-            # A runner gives its reason for leaving as the problem.
-            return fitness.problem if fitness and fitness.problem else SHUTTING_DOWN
+            # A runner gives its reason for leaving as a condition.
+            return "" if bar_among(self.conditions(nodeid)) else SHUTTING_DOWN
         if report.instance in self._sightings.ended:
             return "the node cannot write to the shared files"
         if self.pins and (pin := self._why_pinned(nodeid)):
             return pin
         if fitness is None:
             return NOT_EXAMINED
-        return fitness.problem or self._doubts.get(nodeid, "")
+        return ""
 
     def lacks_runner(self, nodeid: NodeId) -> bool:
         """Return whether the node's obstacle is that no connected runner has reported."""
@@ -138,9 +161,9 @@ class Eligibility:
         """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""
         fitness = self._sightings.fitness[nodeid]
         needed = self._sightings.fitness.get(source, fitness).exposure.qemu_version
-        if not (fitness.warnings or needed):
+        if not (fitness.conditions or needed):
             return ""
-        if failed := [one for one in fitness.warnings if one.id.partition(":")[0] == UNSTARTABLE]:
+        if failed := [one for one in fitness.conditions if one.kind == UNSTARTABLE]:
             return next((one.text for one in failed if one.id not in self._definition.acknowledged), "")
         own = fitness.exposure.qemu_version
         if needed and not own:
@@ -152,18 +175,11 @@ class Eligibility:
     # What speaks against a node without ruling it out
 
     def _has_forecast(self, nodeid: NodeId) -> bool:
-        fitness = self._sightings.fitness[nodeid]
-        may_have = fitness.warnings or fitness.observation.obstacle
-        return bool(may_have and self.forecast(nodeid).obstacle)
+        return first(self.conditions(nodeid), *_FORECASTS) is not None
 
     def forecast(self, nodeid: NodeId) -> Observation:
-        """Return what speaks against a start on a node that has reported, without ruling it out."""
-        fitness = self._sightings.fitness[nodeid]
-        for warning in fitness.warnings:
-            if warning.id.partition(":")[0] in _FORECASTS and warning.id not in self._definition.acknowledged:
-                return unlikely(warning.text)
-        seen = fitness.observation
-        return unlikely(seen.obstacle if seen.is_forecast else "", seen.ability)
+        """Return what speaks against a start on a node, without ruling it out."""
+        return Observation(conditions=tuple(one for one in self.conditions(nodeid) if one.effect in _FORECASTS))
 
     def observation(self, nodeid: NodeId) -> Observation:
         """Return all that is known about the service on a node, apart from the administrator's bans."""
@@ -171,9 +187,7 @@ class Eligibility:
         fitness = self._sightings.fitness.get(nodeid)
         if fitness is None:
             return combine(present(_STRAY if is_stray else ""), UNEXAMINED)
-        seen = fitness.observation
+        seen = observation_in(fitness, self.conditions(nodeid))
         is_unreported_copy = is_stray and not seen.suggests_copy
-        problem = fitness.problem or self._doubts.get(nodeid, "")
-        is_uncertain = problem == seen.veto and seen.ability is not Ability.UNABLE
-        verdict = maybe_unable(problem) if is_uncertain else unable(problem)
-        return combine(verdict, seen, present(_STRAY if is_unreported_copy else ""), self.forecast(nodeid))
+        doubt = unable(self._doubts.get(nodeid, ""), UNSTARTABLE)
+        return combine(seen, doubt, present(_STRAY if is_unreported_copy else ""))

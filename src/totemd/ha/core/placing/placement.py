@@ -6,6 +6,7 @@ There is no central manager: every node computes the same result from the same s
 from collections.abc import Mapping
 from typing import Any
 
+from totemd.ha.core.model.conditions import bar_among
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
@@ -79,7 +80,7 @@ class Placement:
             return 0
         target = record.migration.target
         fitness = self.sightings.fitness.get(target)
-        if record.owner.nodeid != record.migration.source or fitness is None or fitness.problem:
+        if record.owner.nodeid != record.migration.source or fitness is None or bar_among(fitness.conditions):
             return 0
         would_claim = fitness.has_receiver or target in self.eligibility.candidates
         return target if would_claim else 0

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator
 from enum import StrEnum
 
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Fencing
 from totemd.ha.core.model.reports import Caveat, ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
@@ -88,6 +89,6 @@ def risks_on(
     )
 
 
-def is_lifted_by_fencing(warning: Caveat) -> bool:
+def is_lifted_by_fencing(warning: Caveat | Condition) -> bool:
     """Return whether a warning only describes a hazard, so that a fenced service need not show it."""
-    return warning.id.partition(":")[0] in tuple(Hazard)
+    return warning.kind in tuple(Hazard)

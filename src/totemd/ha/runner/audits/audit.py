@@ -8,7 +8,7 @@ from functools import cache
 from typing import Final
 
 from totemd.files import MOUNTPOINT
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.templates import Payload
 from totemd.ha.core.model.warning_kinds import FROZEN_UNIT, MISSING
 from totemd.ha.mounts.table import mount_point
@@ -16,25 +16,15 @@ from totemd.ha.runner import cgroups
 from totemd.ha.runner.audits.paths import remote_mounts, resolve_until
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.units import INSTALLED, Unit
-from totemd.ha.runner.watches.drivers import faults, memory_mib
+from totemd.ha.runner.watches.drivers import faults
 from totemd.host.processes import is_frozen
-from totemd.record import record
 
 _VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", f"{MOUNTPOINT}/")
 """What is below these may appear with the service."""
 _PACKAGED: Final = ("/usr/bin/", "/usr/sbin/", "/usr/lib/", "/bin/", "/sbin/")
 
 
-@record
-class Audit:
-    """The result for one service."""
-
-    caveats: tuple[Caveat, ...]
-    memory_mib: int | None
-    """The memory of its guests; None if that cannot be told now."""
-
-
-def audit(scopes: Mapping[str, Scope]) -> dict[str, Audit]:
+def audit(scopes: Mapping[str, Scope]) -> dict[str, list[Condition]]:
     """Examine each service. Blocks on local disks, the store and the lookup of users."""
     frozen: set[str] = set()
     exempt: tuple[str, ...] = _VOLATILE
@@ -44,25 +34,23 @@ def audit(scopes: Mapping[str, Scope]) -> dict[str, Audit]:
             frozen = {name for cgroup, name in cgroups.find(names).items() if is_frozen(cgroup)}
     # Many units share a program or a user.
     lacking = cache(_lacking)
-    return {
-        name: Audit(tuple(_caveats(scope, frozen, exempt, lacking)), memory_mib(scope.members))
-        for name, scope in scopes.items()
-    }
+    return {name: list(_conditions(scope, frozen, exempt, lacking)) for name, scope in scopes.items()}
 
 
-def _caveats(
+def _conditions(
     scope: Scope, frozen: set[str], exempt: tuple[str, ...], lacking: Callable[..., list[tuple[str, str]]]
-) -> Iterator[Caveat]:
+) -> Iterator[Condition]:
     exempt += tuple(f"{mount_point(name)}/" for name in scope.members if name.endswith(".mount"))
     for name, found in faults(scope.members, afresh=False):
         if not found.is_unsafe and _is_stacked(scope, name):
             continue
-        yield Caveat(f"{MISSING}:{found.subject}", f"{name} cannot start again, because {found.text}")
+        yield Condition(MISSING, found.subject, f"{name} cannot start again, because {found.text}", Effect.LAST_RESORT)
     # Such a unit may mount a disk or create files for the others.
     preparing = {name for name, member in scope.members.items() if member.unit.type == "oneshot"}
     for name, member in scope.members.items():
         if name in frozen:
-            yield Caveat(f"{FROZEN_UNIT}:{name}", f"{name} is frozen, or one of its processes is suspended")
+            text = f"{name} is frozen, or one of its processes is suspended"
+            yield Condition(FROZEN_UNIT, name, text, harms_clients=True)
         elif member.role >= Role.NEEDED and not member.unit.is_template:
             # A condition may skip any other member without failing the service.
             paths = (*member.unit.paths, *(member.unit.tested_paths if name in scope.listed else ()))
@@ -71,7 +59,7 @@ def _caveats(
             if any(unit.payload is Payload.FOREIGN for unit in _earlier(scope, name)):
                 paths = tuple(path for path in paths if path.startswith(_PACKAGED))
             for what, fault in lacking(member.unit.user, member.unit.programs, paths, exempt):
-                yield Caveat(f"{MISSING}:{what}", f"{name} cannot start, because {fault}")
+                yield Condition(MISSING, what, f"{name} cannot start, because {fault}", Effect.LAST_RESORT)
 
 
 def _earlier(scope: Scope, name: str) -> list[Unit]:

@@ -41,7 +41,7 @@ class Surveyor:
 
     def introduce(self, workload: SystemdWorkload) -> None:
         """Give a new workload what is known already, so that its first survey need not change the node's report."""
-        workload.exposure = first_exposure(workload.resources, self._survey.routes)
+        workload.exposed.exposure = first_exposure(workload.resources, self._survey.routes)
 
     def forget(self, names: Collection[str]) -> None:
         """Take note that these services may have changed."""

@@ -4,19 +4,19 @@ import shlex
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from math import inf
 from typing import Final
 
 import trio
 
 from totemd.errors import OperatorError, printable
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.observation import CLEAR, Observation, combine, maybe_present, present, unable
-from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.warning_kinds import UNGUARDED
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.kill_log import log_kill
 from totemd.ha.runner.scope import Role, Scope
+from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import (
     Analysis,
@@ -46,10 +46,10 @@ _NOT_FOUND: Final = (
 _SHARED: Final = "another service starts the same container or guest: give each service its own"
 
 
-def unguarded(unit: str, cause: str) -> Caveat:
+def unguarded(unit: str, cause: str) -> Condition:
     """Return the warning about a payload that cannot be observed. Fencing does not lift it."""
     text = f"a second copy of what {unit} starts, as after a reboot, would go unnoticed even with fencing, because "
-    return Caveat(f"{UNGUARDED}:{unit}", text + printable(cause))
+    return Condition(UNGUARDED, unit, text + printable(cause))
 
 
 def _covered(claims: Iterable[Claim], guest: Guest) -> bool:
@@ -81,7 +81,7 @@ class Preview:
     """What a proposed service's units have handed over on this host. Blocks, and raises OSError and OperatorError."""
 
     def __init__(self, units: Iterable[Unit]) -> None:
-        self.warnings: list[Caveat] = []
+        self.warnings: list[Condition] = []
         self.returning: set[str] = set()
         """See `ManagedUnit.may_return`."""
         self.through_helpers: set[str] = set()
@@ -142,8 +142,14 @@ class _Listing:
         return {guest: unit for guest, unit in self.guests.items() if guest.is_active}
 
 
-class Supervised:
-    """The part of a service that docker, podman or libvirt runs."""
+class Supervised(ServiceSource):
+    """The part of a service that docker, podman or libvirt runs. As a source, it keeps the guards up to date."""
+
+    topic = "containers"
+    interval_s = POLL_S
+    valid_s = 6 * READ_S
+    # A look would be in the way of a start or stop, which makes its own.
+    follows_changes = False
 
     def __init__(self, is_up: Callable[[str], bool], changed: Callable[[], object]) -> None:
         self._is_up = is_up
@@ -162,14 +168,14 @@ class Supervised:
         self._failure = ""
         """Why the guards are not installed."""
         self._is_outdated = False
-        self._rescoped = trio.Event()
         self._must_kill = trio.Event()
         self._killed: set[Guest] = set()
         """The targets of the last kill, which is repeated for as long as they run."""
         self._installer = trio.CapacityLimiter(1)
         self._lister = trio.CapacityLimiter(1)
         self._commands = trio.CapacityLimiter(_COMMANDS_MAX)
-        self.warnings: tuple[Caveat, ...] = ()
+        self._reported: object = None
+        """What `observe`, `suspicion` and `may_return` said at the last examination."""
 
     def follow(self, scope: Scope) -> None:
         """Take the service's current scope."""
@@ -184,27 +190,22 @@ class Supervised:
             shares_guard = scope.members[name].role < Role.NEEDED and template_of(name) in scope.also_guarded
             self._holders[name] = template_of(name) if shares_guard else name
         self._is_outdated = True
-        self._rescoped.set()
+        self.wake()
 
-    async def run(self) -> None:
-        """Keep the guards and warnings up to date, and report changes, until cancelled."""
-        async with trio.open_nursery() as tasks:
-            tasks.start_soon(self._kill_on_request)
-            reported: object = None if self._units else (CLEAR, CLEAR, (), set())
-            while True:
-                with trio.move_on_after(POLL_S if self._units else inf):
-                    await self._rescoped.wait()
-                self._rescoped = trio.Event()
-                with suppress(OSError, MemoryError):
-                    await self._guard(reusable=self._analyses)
-                seen = None
-                with suppress(OSError, MemoryError):
-                    seen = await self.observe()
-                self.warnings = tuple(self._review())
-                report = seen, self.suspicion(), self.warnings, set(filter(self.may_return, self._units))
-                if report != reported:
-                    reported = report
-                    self._changed()
+    def concerns(self, service: Watched) -> bool:
+        return bool(self._units)
+
+    async def examine(self, service: Watched) -> list[Condition]:
+        with suppress(OSError, MemoryError):
+            await self._guard(reusable=self._analyses)
+        seen = None
+        with suppress(OSError, MemoryError):
+            seen = await self.observe()
+        report = seen, self.suspicion(), set(filter(self.may_return, self._units))
+        if report != self._reported:
+            self._reported = report
+            self._changed()
+        return list(self._review())
 
     # Guarding
 
@@ -258,7 +259,7 @@ class Supervised:
                 if guest.is_active and (not lookalikes or _covered(lookalikes, guest)):
                     yield _about_unnamed(guest)
 
-    def _review(self) -> Iterator[Caveat]:
+    def _review(self) -> Iterator[Condition]:
         unmatched_before = self._unmatched
         self._unmatched = set()
         matched = self._matched()
@@ -318,7 +319,8 @@ class Supervised:
         # It would hit what the next start creates.
         if self._commands.borrowed_tokens or self._must_kill.is_set():
             parts.append(present("a command that stops a container or guest has not finished"))
-        return combine(*parts, unable(self._failure), *map(unable, self._stale_saves(listing)))
+        stale_saves = (unable(text, "stale-save") for text in self._stale_saves(listing))
+        return combine(*parts, unable(self._failure, "guard"), *stale_saves)
 
     def suspicion(self) -> Observation:
         """Return the doubt that unnamed containers, as last observed, cast on a stopped service.
@@ -367,7 +369,8 @@ class Supervised:
             self._must_kill.set()
         return self._must_kill.is_set() or self._listing.may_resume
 
-    async def _kill_on_request(self) -> None:
+    async def kill_on_request(self) -> None:
+        """Carry out `kill_soon`, until cancelled."""
         while True:
             await self._must_kill.wait()
             with suppress(OSError, MemoryError, OperatorError):

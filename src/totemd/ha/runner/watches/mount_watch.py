@@ -2,17 +2,18 @@
 
 import errno
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.conditions import Condition, Effect, if_any
 from totemd.ha.mounts import seal, table
+from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.host.portability import require_attribute
-from totemd.host.shortage.failures import SHORTAGES, lacking
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.failures import lacking
+
+BROKEN_MOUNT: Final = "broken-mount"
 
 POLL_S: Final = 1.0
 SETTLE_S: Final = 1.0
@@ -35,39 +36,52 @@ def fault(mount: table.Mount, host: list[table.Mount]) -> str:
     return ""
 
 
-class MountWatch:
+class MountWatch(ServiceSource):
     """Does its looks one at a time in a thread, so that a disk that hangs costs only that thread."""
 
-    def __init__(self, changed: Callable[[], object]) -> None:
-        self._changed = changed
+    topic = "mounts"
+    follows_changes = False
+
+    def __init__(self, mounted: Callable[[], object]) -> None:
+        """`mounted()` is called when a look has found more or fewer mounts."""
+        self._mounted = mounted
         self._paths: Collection[str] = ()
         self._is_active = False
         self._sealed: set[str] = set()
         self._unsealed: set[str] = set()
-        self._due, self._looked = trio.Event(), trio.Event()
+        self._unsealable: list[Condition] = []
         self.failure = ""
-        self.warnings: tuple[Caveat, ...] = ()
+        """How a file system has failed. A look that hangs does not clear it, so that no restart keeps such a mount."""
+
+    def concerns(self, service: Watched) -> bool:
+        return bool(self._sealed) or any(name.endswith(".mount") for name in service.scope.members)
+
+    def pause_s(self) -> float:
+        return POLL_S if self._is_active and self._paths else inf
+
+    @property
+    def _has_work(self) -> bool:
+        if self._is_active:
+            return bool(self._sealed or self._paths)
+        return bool(self._sealed) or not self._unsealed.issuperset(self._paths)
 
     async def follow(self, paths: Collection[str], *, is_active: bool) -> None:
         """Say which mount points the service has, and wait briefly for a look at them."""
-        self._paths, self._is_active = paths, is_active
-        if self._sealed or (paths if is_active else not self._unsealed.issuperset(paths)):
-            self._due.set()
+        self._paths = paths
+        self._is_active = is_active
+        if self._has_work:
             with trio.move_on_after(SETTLE_S):
-                await self._looked.wait()
+                await self.wait_for_look()
 
-    async def run(self) -> None:
-        """Watch until cancelled."""
-        while True:
-            with trio.move_on_after(POLL_S if self._is_active and self._paths else inf):
-                await self._due.wait()
-            looked, self._looked, self._due = self._looked, trio.Event(), trio.Event()
-            before = self.failure, self.warnings, len(self._sealed)
-            with suppress(OSError), SHORTAGES.tolerated():
-                await in_thread(self._look if self._is_active else self._unseal, abandon_on_cancel=True)
-            looked.set()
-            if before != (self.failure, self.warnings, len(self._sealed)):
-                self._changed()
+    async def examine(self, service: Watched) -> list[Condition]:
+        count = len(self._sealed)
+        try:
+            if self._has_work:
+                await self.in_thread(self._look if self._is_active else self._unseal)
+        finally:
+            if len(self._sealed) != count:
+                self._mounted()
+        return [*if_any(BROKEN_MOUNT, self.failure, Effect.FAILS), *self._unsealable]
 
     def _look(self) -> None:
         host = table.read()
@@ -80,7 +94,7 @@ class MountWatch:
                 if lacking(error):
                     raise
                 text = f"cannot write-protect the directory under {path} ({error.strerror}): never use umount -l on it"
-                self.warnings += (Caveat(f"unsealed:{path}", text),)
+                self._unsealable.append(Condition("unsealed", path, text))
             self._sealed.add(path)
         faults = (fault(mount, host) for mount in mounts.values() if mount.disk)
         self.failure = next(filter(None, faults), "")
@@ -90,4 +104,7 @@ class MountWatch:
         paths = {*self._paths, *self._sealed}
         for path in paths:
             seal.unseal(path)
-        self._unsealed, self._sealed, self.failure, self.warnings = paths, set(), "", ()
+        self._unsealed = paths
+        self._sealed = set()
+        self._unsealable = []
+        self.failure = ""

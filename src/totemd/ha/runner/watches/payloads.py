@@ -1,20 +1,22 @@
 """Finds and ends what the instances of our templates have active while systemd shows them as down."""
 
+import re
 from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.observation import CLEAR, UNEXAMINED, Observation, combine, maybe_present, unseen
 from totemd.ha.core.model.templates import Payload, cleanup_of, payload_of
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.watches import drivers
-from totemd.ha.runner.watches.reading import Reading
 from totemd.host.clock import clock
+from totemd.ownership.states import State
+from totemd.record import replace
 
 PROBE_S: Final = 60.0
 REPROBE_S: Final = 5.0
@@ -24,41 +26,43 @@ BACKOFF: Final = 0.1
 PROBE_VALID_S: Final = 180
 RETRY_S: Final = 10.0
 """The pause after a cleanup that has failed."""
+_PROBED: Final = (State.UNKNOWN, State.STOPPED, State.STRAY, State.BLOCKED)
 
 
-class Payloads:
-    """The payloads of one service that a kill does not end."""
+class Payloads(ServiceSource):
+    """The payloads of one service that a kill does not end.
+
+    As a source, it says what the probes add to `look`. That means nothing unless the service is stopped.
+    """
+
+    topic = "resources"
+    valid_s = PROBE_VALID_S
+    follows_changes = False
 
     def __init__(self, systemd: Systemd, changed: Callable[[], object]) -> None:
-        self._systemd, self._changed = systemd, changed
+        self._systemd = systemd
+        self._changed = changed
         self.units: list[str] = []
         self.cleanups: dict[str, UnitState] = {}
         self._retry_at: dict[str, float] = {}
         self._probe_at = 0.0
         self._unable_since = inf
-        self._scope = Scope()
         self._probe_error = ""
+        self._last = CLEAR
+        """The result that the scheduler has."""
         self._of_others = CLEAR
         """The last result for the payloads that were not present, and that a stop therefore does not touch."""
-        self._rescoped = trio.Event()
-        self.probed = Reading(CLEAR, self._lapse, changed)
-        """What the probes add to `look`. It says nothing about a service that is active here."""
 
     def follow(self, scope: Scope) -> None:
-        self._scope = scope
-        stop_order = [unit.name for unit in scope.stop_order()]
         for name, state in self.cleanups.items():
             self._systemd.unwatch(name, state)
-        before, self.units = self.units, drivers.verifiable(stop_order)
+        before = self.units
+        self.units = drivers.verifiable(unit.name for unit in scope.stop_order())
         self.cleanups = {name: self._systemd.watch(name, self._changed) for name in map(cleanup_of, self.units)}
         if self.units != before:
             self._probe_at = 0.0
             self._of_others = UNEXAMINED if self.units else CLEAR
-            self.probed.renew(self._of_others, inf)
-            self._rescoped.set()
-
-    def _lapse(self, last: Observation) -> Observation:
-        return unseen(self._probe_error or "the probe of its resources does not end", last)
+            self.restart()
 
     def note_started(self) -> None:
         """Take note that the next stop concerns all payloads."""
@@ -68,39 +72,45 @@ class Payloads:
 
     def note_stopped(self) -> None:
         """Take a verified stop for the latest result."""
-        self.probed.renew(self._of_others, PROBE_VALID_S if self.units else inf)
+        self.restart()
 
-    async def keep_probing(self, definition: Callable[[], Definition]) -> None:
-        """Probe until cancelled."""
-        while True:
-            self._rescoped = trio.Event()
-            await self.probe(definition())
-            with trio.move_on_after(max(self._probe_at - clock(), 0) if self.units else inf):
-                await self._rescoped.wait()
+    def concerns(self, service: Watched) -> bool:
+        return bool(self.units) and service.state in _PROBED
 
-    async def probe(self, definition: Definition) -> None:
+    def pause_s(self) -> float:
+        return max(self._probe_at - clock(), 0)
+
+    def first_result(self) -> Observation:
+        self._last = self._of_others
+        return self._last
+
+    def lapse(self, last: Observation, cause: str) -> Observation:
+        self._last = unseen(self._probe_error or "the probe of its resources does not end", last)
+        return self._last
+
+    async def examine(self, service: Watched) -> Observation | None:
         """Look for payloads that someone else has started, and for what would keep them from starting, if due."""
-        units = self.units
-        if not units or clock() < self._probe_at:
-            return
+        if clock() < self._probe_at:
+            return None
         self._probe_at = clock() + REPROBE_S
         try:
-            results = await drivers.probe(self._scope, definition, (), adopts=True)
+            results = await drivers.probe(service.scope, service.definition, (), adopts=True)
         except (OSError, MemoryError, StoreUnavailable) as error:
             self._probe_error = f"its resources cannot be probed: {error}"
-            if self.probed.observation == UNEXAMINED:
-                self.probed.renew(self._lapse(UNEXAMINED), inf)
-            return
-        if units != self.units:
-            return
+            return self.lapse(UNEXAMINED, "") if self._last == UNEXAMINED else None
+        # The units may have changed at the last moment.
+        await trio.lowlevel.checkpoint_if_cancelled()
         self._probe_error = ""
         self._of_others = combine(*(result for result in results.values() if not result.is_present))
         # `look` takes over what is present. Until it has, other nodes must not read the service as absent.
         copies = (maybe_present(result.evidence) for result in results.values() if result.is_present)
         seen = combine(*copies, self._of_others)
         self._probe_at = clock() + self._next_pause_s(seen)
-        self.probed.renew(seen, PROBE_VALID_S)
+        # Agents print times and pids, and each change costs a write of the shared files.
+        if _without_numbers(seen) != _without_numbers(self._last):
+            self._last = seen
         self._changed()
+        return self._last
 
     def _next_pause_s(self, seen: Observation) -> float:
         if seen.is_absent and seen != CLEAR:
@@ -130,3 +140,8 @@ class Payloads:
             self._systemd.start_soon(cleanup_of(unit))
         self._retry_at[unit] = clock() + RETRY_S
         return True
+
+
+def _without_numbers(seen: Observation) -> Observation:
+    conditions = tuple(replace(one, evidence=re.sub(r"\d{2,}", "", one.evidence)) for one in seen.conditions)
+    return replace(seen, evidence=re.sub(r"\d{2,}", "", seen.evidence), conditions=conditions)

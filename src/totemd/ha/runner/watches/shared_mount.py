@@ -12,7 +12,8 @@ from totemd.errors import printable
 from totemd.files import MOUNT_UNIT, MOUNTPOINT
 from totemd.files.mount.mountpoint import is_mounted
 from totemd.ha.core.local.mount_wait import Absence, MountWait
-from totemd.ha.core.model.observation import Observation, unable
+from totemd.ha.core.model.conditions import Condition, Effect
+from totemd.ha.core.model.observation import CLEAR, Observation
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.audits.references import find_reference
 from totemd.ha.runner.scope import Role
@@ -129,8 +130,10 @@ class MountNeed:
         return f"{NOT_MOUNTED}, and {printable(self._reference)} refers to it"
 
     def observe(self) -> Observation:
-        advice = f"{self._obstacle()}; run: systemctl restart {MOUNT_UNIT.removesuffix('.service')}"
-        return unable(advice if self._wait.is_obstacle(clock()) else "")
+        if not self._wait.is_obstacle(clock()):
+            return CLEAR
+        remedy = f"run: systemctl restart {MOUNT_UNIT.removesuffix('.service')}"
+        return Observation(conditions=(Condition("not-mounted", "", self._obstacle(), Effect.BARS, remedy),))
 
     def try_start(self) -> str:
         """Return what a start must wait for, or "" if it begins now."""

@@ -1,18 +1,20 @@
 """Watches one service's disks for stalled IO. It is apart from the other watches, which a hung disk can block."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
 from totemd.errors import OperatorError
 from totemd.ha.core.local.stalls import SAMPLE_S, SEARCH_S, STALL_S, Device, Drops, Partner, Stalls, Verdict
-from totemd.ha.core.model.reports import Caveat
-from totemd.ha.core.model.warning_kinds import STALLED_DISK, STALLED_STANDBY
+from totemd.ha.core.model.conditions import Condition, Effect
+from totemd.ha.core.model.warning_kinds import STALLED_DISK, STALLED_STANDBY, UNWATCHED
 from totemd.ha.host_files import ServiceFiles, update
+from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.watches import block_devices
 from totemd.ha.storage import counters
 from totemd.ha.storage.drbd import dropping
@@ -20,40 +22,20 @@ from totemd.ha.storage.drbd.core import resources_of
 from totemd.ha.storage.drbd.resource import Resource
 from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread
-from totemd.record import record
 
 DROP_RETRY_S: Final = 20.0
 
 
-@record
-class StallContext:
-    """What the watch needs to know about its service."""
-
-    files: ServiceFiles
-    is_active: Callable[[], bool]
-    timeout_s: Callable[[], float]
-    partner: Callable[[], Partner]
-    changed: Callable[[], object]
-    log: Callable[[str], object]
-
-
-class StallReport(NamedTuple):
-    warnings: tuple[Caveat, ...] = ()
-    resources: frozenset[str] = frozenset()
-    """The DRBD resources whose local disk has stalled."""
-    problem: str = ""
-    """Why the service cannot start here."""
-    failure: str = ""
-    """Why it must leave this host."""
-
-
-class StallWatch:
+class StallWatch(ServiceSource):
     """Samples the disks of an active service, and the DRBD disks of a standby."""
 
-    def __init__(self, context: StallContext) -> None:
-        self._context = context
-        self._units: list[str] = []
-        self._due = trio.Event()
+    topic = "disks"
+
+    def __init__(self, files: ServiceFiles, partner: Callable[[], Partner], log: Callable[[str], object]) -> None:
+        self._files = files
+        self._partner = partner
+        self._log = log
+        self._has_work = False
         self._stalls = Stalls()
         self._used: set[str] = set()
         """The devices of the last search."""
@@ -64,50 +46,57 @@ class StallWatch:
         """The devices of each DRBD resource."""
         self._drops: dict[str, Drops] = defaultdict(Drops)
         self._dropping: set[str] = set()
-        self.report = StallReport()
+        self._conditions: list[Condition] = []
+        self.resources: frozenset[str] = frozenset()
+        """The DRBD resources whose local disk has stalled."""
         self.held_up_at: float | None = None
         """When a disk of the service last held up its IO; None while it uses none here."""
 
-    def follow(self, units: Iterable[str]) -> None:
-        self._units = list(filter(block_devices.may_use_disk, units))
-        self.wake()
+    @property
+    def _has_traces(self) -> bool:
+        return bool(self._stalls.devices or self._conditions) or self.held_up_at is not None
 
-    def wake(self) -> None:
-        """Take note that the service may have become active."""
-        self._due.set()
+    def concerns(self, service: Watched) -> bool:
+        return self._has_traces or any(map(block_devices.may_use_disk, service.scope.members))
 
-    async def run(self) -> None:
-        """Watch until cancelled, and call `changed` when `report` changes."""
-        async with trio.open_nursery() as tasks:
-            while True:
-                self._due = trio.Event()
-                try:
-                    await self._step(tasks)
-                except (OSError, MemoryError) as error:
-                    warning = Caveat("unwatched:disks", f"a stalled disk would go unnoticed: {error}")
-                    others = (other for other in self.report.warnings if other.id != warning.id)
-                    self._publish(self.report._replace(warnings=(*others, warning), failure=""))
-                has_traces = self._stalls.devices or self.held_up_at is not None or self.report != StallReport()
-                has_work = self._units and (self._context.is_active() or resources_of(self._units) or has_traces)
-                await (trio.sleep(SAMPLE_S) if has_work else self._due.wait())
+    def pause_s(self) -> float:
+        return inf if self.follows_changes else SAMPLE_S
 
-    async def _step(self, tasks: trio.Nursery) -> None:
-        context = self._context
-        units = self._units
+    async def examine(self, service: Watched) -> list[Condition]:
+        try:
+            conditions = await self._sample(service)
+        except (OSError, MemoryError) as error:
+            # What has stalled stays so for all that is known, but that is no reason to kill the service.
+            conditions = [one for one in self._conditions if one.effect is not Effect.FAILS and one.kind != UNWATCHED]
+            conditions.append(Condition(UNWATCHED, self.topic, f"a stalled disk would go unnoticed: {error}"))
+        for condition in conditions:
+            if condition.is_warning and condition not in self._conditions:
+                self._log(condition.text)
+        self._conditions = conditions
+        # While it samples, it keeps its rhythm.
+        self.follows_changes = not (self._has_work or self._has_traces)
+        return conditions
+
+    async def _sample(self, service: Watched) -> list[Condition]:
+        units = list(filter(block_devices.may_use_disk, service.scope.members))
         resources = resources_of(units)
-        active_units = units if context.is_active() else []
+        active_units = units if service.is_active else []
+        self._has_work = bool(active_units or resources)
         devices = {}
-        if active_units or resources:
-            devices = await in_thread(self._read, active_units, resources, abandon_on_cancel=True)
+        if self._has_work:
+            devices = await self.in_thread(self._read, active_units, resources)
         self._stalls.sample(devices, clock())
+        timeout_s = service.definition.supervision.stall_timeout_s
         verdicts = {}
         for name in resources:
-            verdicts[name] = self._stalls.judge(name, self._volumes[name], context.partner(), context.timeout_s())
+            verdicts[name] = self._stalls.judge(name, self._volumes[name], self._partner(), timeout_s)
             if verdicts[name].must_drop_peer and name not in self._dropping:
+                assert self.schedule is not None
                 self._dropping.add(name)
-                tasks.start_soon(self._drop_peer, name)
+                self.schedule.start_soon(partial(self._drop_peer, name))
         self._note_holdup(verdicts)
-        self._publish(self._describe(verdicts))
+        self.resources = frozenset(name for name, verdict in verdicts.items() if verdict.stalled_disk)
+        return list(self._describe(verdicts))
 
     def _read(self, active_units: list[str], resources: list[str]) -> dict[str, Device]:
         waiting = {name for name, device in self._stalls.devices.items() if device.has_requests}
@@ -138,43 +127,31 @@ class StallWatch:
         elif stands_still or any(verdict.holds_up_service for verdict in verdicts.values()):
             self.held_up_at = clock()
             with suppress(OSError):
-                update(self._context.files.held_up, str(self.held_up_at))
+                update(self._files.held_up, str(self.held_up_at))
         elif self.held_up_at is None:
             self.held_up_at = -inf
 
-    def _describe(self, verdicts: Mapping[str, Verdict]) -> StallReport:
-        warnings = []
-        problem = ""
-        failure = ""
+    def _describe(self, verdicts: Mapping[str, Verdict]) -> Iterator[Condition]:
         for name, verdict in verdicts.items():
             if verdict.stalled_disk:
-                problem = f"the disk {verdict.stalled_disk} of DRBD resource {name} has stalled"
+                text = f"the disk {verdict.stalled_disk} of DRBD resource {name} has stalled"
                 kind = STALLED_DISK if verdict.is_primary else STALLED_STANDBY
-                warnings.append(Caveat(f"{kind}:{name}", problem))
+                yield Condition(kind, name, text, harms_clients=verdict.is_primary)
+                yield Condition(kind, "", text, Effect.BARS)
                 if verdict.must_leave:
-                    failure = problem
+                    yield Condition(STALLED_DISK, "", text, Effect.FAILS)
             elif verdict.is_peer_late:
-                warnings.append(Caveat(f"{STALLED_DISK}:{name}", f"DRBD resource {name} waits for its peer"))
+                yield Condition(STALLED_DISK, name, f"DRBD resource {name} waits for its peer", harms_clients=True)
         disks = {stall.device for stall in map(self._stalls.stall_of, self._used) if stall.lasted_s >= STALL_S}
         disks -= {verdict.stalled_disk for verdict in verdicts.values()}
-        warnings += [Caveat(f"{STALLED_DISK}:{disk}", f"the disk {disk} has stalled") for disk in sorted(disks)]
-        resources = frozenset(name for name, verdict in verdicts.items() if verdict.stalled_disk)
-        return StallReport(tuple(warnings), resources, problem, failure)
-
-    def _publish(self, report: StallReport) -> None:
-        if report == self.report:
-            return
-        for warning in report.warnings:
-            if warning not in self.report.warnings:
-                self._context.log(warning.text)
-        self.report = report
-        self._context.changed()
+        for disk in sorted(disks):
+            yield Condition(STALLED_DISK, disk, f"the disk {disk} has stalled", harms_clients=True)
 
     async def _drop_peer(self, name: str) -> None:
-        self._context.log(f"disconnecting DRBD resource {name}, whose peer's disk has stalled")
+        self._log(f"disconnecting DRBD resource {name}, whose peer's disk has stalled")
         try:
             await in_thread(dropping.drop_peer, name, self._drops[name].add(clock()), abandon_on_cancel=True)
         except (OSError, MemoryError, OperatorError) as error:
-            self._context.log(f"cannot disconnect DRBD resource {name}: {error}")
+            self._log(f"cannot disconnect DRBD resource {name}: {error}")
             await trio.sleep(DROP_RETRY_S)
         self._dropping.remove(name)

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from totemd.client.errors import TotemdClientError
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.warning_kinds import DIFFERING_DISKS, OVERWRITTEN_DISK
 from totemd.ha.storage.drbd import repairs
 from totemd.ha.storage.drbd.core import Look, Record
@@ -63,7 +63,7 @@ class DifferenceWatch:
             return f"a resync has overwritten one version of the blocks that differed in DRBD resource {self._name}"
         return f"DRBD resource {self._name} has blocks that differ between its disks"
 
-    def warnings(self, record: Record | None) -> Iterator[Caveat]:
+    def warnings(self, record: Record | None) -> Iterator[Condition]:
         known = self.known
         if known is None or known.fate is Fate.CHOSEN:
             return
@@ -72,10 +72,11 @@ class DifferenceWatch:
         keep = f"`totemd-services drbd keep {self._name}`"
         summary = self._summary(known)
         if known.fate is Fate.OVERWRITTEN:
-            yield Caveat(f"{OVERWRITTEN_DISK}:{subject}", f"{summary}: check the data, then run {keep} on the owner")
+            text = f"{summary}: check the data, then run {keep} on the owner"
+            yield Condition(OVERWRITTEN_DISK, subject, text, harms_clients=True)
             return
         advice = f"run the service on the server whose disk is right, and then {keep} there"
         if record and record.alone:
             advice = f"only the disk of {record.host} is known to have all writes; to keep it, run {keep} there"
         danger = "a reconnect would overwrite the standby's"
-        yield Caveat(f"{DIFFERING_DISKS}:{subject}", f"{summary}, and {danger}: {advice}")
+        yield Condition(DIFFERING_DISKS, subject, f"{summary}, and {danger}: {advice}", harms_clients=True)

@@ -13,6 +13,7 @@ from totemd.errors import OperatorError, printable
 from totemd.ha import programs
 from totemd.ha.core.model.observation import Observation, maybe_present, present, unable
 from totemd.ha.core.model.templates import Precursors
+from totemd.ha.core.model.warning_kinds import MISSING
 from totemd.ha.storage.drbd import core, repairs
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
 from totemd.record import record, replace
@@ -255,7 +256,7 @@ def observe(name: str, _adopts: bool, _precursors: Precursors) -> Observation:
     try:
         resource = Resource(name)
     except OperatorError as error:
-        return unable(str(error))
+        return unable(str(error), MISSING)
     try:
         resource.show()
     except OperatorError as error:

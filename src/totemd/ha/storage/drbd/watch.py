@@ -1,15 +1,15 @@
 """The runner's part: says whether a DRBD disk may be promoted, and makes up for handlers that did not run."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
-from typing import Final, NamedTuple
-
-import trio
+from typing import Final
 
 from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
-from totemd.ha.core.model.reports import Caveat, Mirror
+from totemd.ha.core.model.conditions import Condition, Effect, if_any
+from totemd.ha.core.model.observation import Observation
+from totemd.ha.core.model.reports import Mirror
 from totemd.ha.core.model.warning_kinds import DRBD_SETTINGS, FROZEN_DISK, MISJUDGED_DISK, OUTDATED_DISK, REPLICATION
 from totemd.ha.definitions import Unsafe
 from totemd.ha.storage.drbd import core, dropping, layout, settings
@@ -18,25 +18,17 @@ from totemd.ha.storage.drbd.differences import DifferenceWatch
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.ha.storage.drbd.repairs import Differences
 from totemd.ha.storage.drbd.resource import Causes, Resource, devices, run
-from totemd.host.clock import clock
-from totemd.host.shortage.threads import in_thread
 from totemd.record import record
 
-POLL_S: Final = 1.0
+UNPROMOTABLE: Final = "unpromotable"
+LOST_DISK: Final = "lost-disk"
+
 EXAMINE_S: Final = 30.0
 """How often DRBD's tools are run while neither /proc/drbd nor the record changes."""
 REPAIR_S: Final = 20.0
 """How long a resource stays down, StandAlone or frozen before each attempt to end that."""
 HANDLER_S: Final = 60.0
 """How long it stays frozen instead while `fence-peer` still runs. On a busy host, a second call would slow both."""
-
-
-class Findings(NamedTuple):
-    """What a poll has to report."""
-
-    problem: str
-    """Why this host cannot promote; empty if it can."""
-    warnings: list[Caveat]
 
 
 @record
@@ -68,6 +60,7 @@ class ResourceWatch:
         """The last examination's look; None if that has failed."""
         self._fault = ""
         """Why the last examination has failed, or what it found wrong with the settings."""
+        self._fault_kind = UNPROMOTABLE
         self._settings_warning = ""
         self._causes = Causes()
         """What the kernel's log said about `_look`."""
@@ -84,7 +77,7 @@ class ResourceWatch:
         self._repair_at: float | None = None
         """When to repair, if the need lasts until then."""
 
-    def poll(self, now: float, *, is_stalled: bool = False) -> Findings:
+    def poll(self, now: float, *, is_stalled: bool = False) -> Observation:
         """Examine and repair the resource, and update its record. Raises OSError in a shortage."""
         with suppress(TotemdClientError):
             self._record, _ = self.ledger.read()
@@ -94,7 +87,7 @@ class ResourceWatch:
         if look is None:
             with suppress(OperatorError):
                 self._bring_up(now)
-            return Findings(self._fault, list(self.differences.warnings(self._record)))
+            return Observation(conditions=(*self._bars(""), *self.differences.warnings(self._record)))
         self.differences.update(look, now, failed_verify=self._causes.has_failed_verify)
         # STALL-5: a stalled disk cannot go on alone, and recording that would bar the standby.
         if not (is_stalled and look.is_frozen):
@@ -104,34 +97,30 @@ class ResourceWatch:
                 self._update_record(look)
         name = self._resource.name
         obstacle = core.obstacle(self._record, look)
-        problem = self._fault
-        if obstacle and not problem:
-            problem = f"DRBD resource {name}: {obstacle}"
         lagging = core.lagging_host(self._record, look, self._mirror.peer or "the peer")
-        warnings = list(self.differences.warnings(self._record))
+        conditions = list(self.differences.warnings(self._record))
         if self._is_misjudged(look):
-            warnings.append(_misjudged_warning(name))
+            conditions.append(_misjudged_warning(name))
         else:
-            warnings += _warnings(name, self._record, look, obstacle, lagging)
+            conditions += _warnings(name, self._record, look, obstacle, lagging)
         if self._settings_warning:
-            warnings.append(Caveat(f"{DRBD_SETTINGS}:{name}", self._settings_warning))
-        return Findings(problem, warnings)
+            conditions.append(Condition(DRBD_SETTINGS, name, self._settings_warning))
+        # Without its own disk, the owner is one fault away from having no data.
+        if look.is_primary and not all(volume.has_disk for volume in look.volumes):
+            conditions.append(Condition(LOST_DISK, "", f"DRBD resource {name} has lost its disk", Effect.FAILS))
+        return Observation(conditions=(*self._bars(obstacle), *conditions))
+
+    def _bars(self, obstacle: str) -> tuple[Condition, ...]:
+        """Say why this host cannot promote."""
+        if self._fault:
+            return if_any(self._fault_kind, self._fault, Effect.BARS)
+        return if_any(UNPROMOTABLE, obstacle and f"DRBD resource {self._resource.name}: {obstacle}", Effect.BARS)
 
     def mirror(self) -> Mirror | None:
         """Return the resource's connection, or None while the resource is down."""
         if not self._resource.volumes():
             return None
         return self._mirror
-
-    @property
-    def failure(self) -> str:
-        """Why a service must not go on running here. Without its own disk, it is one fault away from having no data."""
-        look = self._look
-        if look is None or not look.is_primary:
-            return ""
-        if all(volume.has_disk for volume in look.volumes):
-            return ""
-        return f"DRBD resource {self._resource.name} has lost its disk"
 
     def _time_in_sync(self, now: float) -> float:
         """Note whether the disks are in sync, and return for how long they have been."""
@@ -173,6 +162,7 @@ class ResourceWatch:
             fault = str(error)
             self._settings_warning = fault
             is_safe = not isinstance(error, Unsafe)
+        self._fault_kind = DRBD_SETTINGS if fault else UNPROMOTABLE
         if self._resource.volumes():
             with suppress(OperatorError):
                 self._mirror = layout.find_mirror(self._resource.name, read_files())
@@ -269,30 +259,32 @@ def _needs_consent(look: core.Look) -> bool:
     return look.is_frozen and any(volume.peer_disk == Disk.UNKNOWN for volume in look.volumes)
 
 
-def _warnings(name: str, stored: core.Record | None, look: core.Look, obstacle: str, lagging: str) -> Iterator[Caveat]:
+def _warnings(
+    name: str, stored: core.Record | None, look: core.Look, obstacle: str, lagging: str
+) -> Iterator[Condition]:
     if look.is_frozen:
         text = "until its peer returns, or the loss of the peer is recorded in the shared files"
         if obstacle:
             text = f"and {obstacle}: reset the host with `reboot --force --no-sync`"
-        yield Caveat(f"{FROZEN_DISK}:{name}", f"DRBD resource {name} is frozen {text}")
+        yield Condition(FROZEN_DISK, name, f"DRBD resource {name} is frozen {text}", harms_clients=True)
     if obstacle and not look.peer_is_primary:
         text = "if the current disk is lost for good, see `totemctl service accept-data-loss`"
         if stored == core.RESTORED and look.is_in_sync:
             text = "confirm it with `totemctl service accept-data-loss`, which loses nothing if no disk was replaced"
-        yield Caveat(f"{OUTDATED_DISK}:{name}", f"DRBD resource {name} cannot be promoted; {text}")
+        yield Condition(OUTDATED_DISK, name, f"DRBD resource {name} cannot be promoted", remedy=text)
     for volume in look.volumes:
         if not volume.is_in_sync and not core.have_same_writes(stored, look):
             text = f"DRBD resource {name} {_why_not_in_sync(name, volume)}"
             if lagging:
                 text += f"; the disk of {lagging} may lack writes"
-            yield Caveat(f"{REPLICATION}:{name}", text)
+            yield Condition(REPLICATION, name, text)
 
 
-def _misjudged_warning(name: str) -> Caveat:
+def _misjudged_warning(name: str) -> Condition:
     danger = f"DRBD would overwrite the only current disk of {name} at a reconnect or a reboot"
     on_peer = f"`drbdadm down {name}`, `drbdadm invalidate {name}` and `drbdadm up {name}`"
     advice = f"on its peer run {on_peer}, then here `drbdadm connect {name}`"
-    return Caveat(f"{MISJUDGED_DISK}:{name}", f"{danger}: {advice}")
+    return Condition(MISJUDGED_DISK, name, f"{danger}: {advice}", harms_clients=True)
 
 
 def _why_not_in_sync(name: str, volume: core.Volume) -> str:
@@ -308,100 +300,3 @@ def _why_not_in_sync(name: str, volume: core.Volume) -> str:
     if volume.connection == Connection.CONNECTED:
         return f"is not redundant: this disk is {volume.disk}, and the peer's is {volume.peer_disk}"
     return "is resynchronizing"
-
-
-class ServiceWatch:
-    """Follows the resources of one service, on its owner and on the standbys."""
-
-    def __init__(
-        self, changed: Callable[[], object], log: Callable[[str], object], note: Callable[[str], object] = print
-    ) -> None:
-        self._note = note
-        """Adds a text to the cluster's history."""
-        self._changed = changed
-        """Called when `problem`, `failure`, `warnings` or `mirrors` has changed."""
-        self._log = log
-        self._names: list[str] = []
-        """The resources to follow."""
-        self._watches: dict[str, ResourceWatch] = {}
-        """The resources of the last poll, by name. Only the polling thread changes this."""
-        self._due = trio.Event()
-        """Wakes a watch that had nothing to follow."""
-        self._examined = trio.Event()
-        """Set after the first poll."""
-        self.problem = ""
-        """Why the service cannot start here."""
-        self.failure = ""
-        """Why it must not go on running here."""
-        self.warnings: list[Caveat] = []
-        self.stalled: frozenset[str] = frozenset()
-        """The resources whose local disk has stalled. The workload sets it."""
-        self.mirrors: tuple[Mirror, ...] = ()
-        self._polled_mirrors: tuple[Mirror, ...] = ()
-        """The polling thread's result for `mirrors`."""
-
-    def follow(self, units: Iterable[str]) -> None:
-        self._names = core.resources_of(units)
-        self._due.set()
-
-    async def wait_for_result(self) -> None:
-        """Return once `problem` is known."""
-        if self._names:
-            await self._examined.wait()
-
-    async def run(self) -> None:
-        """Watch until cancelled."""
-        try:
-            await self._keep_polling()
-        finally:
-            with trio.move_on_after(POLL_S) as scope:
-                scope.shield = True
-                if self._watches:
-                    await in_thread(self._poll, list[str](), abandon_on_cancel=True)
-
-    async def _keep_polling(self) -> None:
-        while True:
-            self._due = trio.Event()
-            # After the last resource has gone, one more poll closes its watch and clears the problem.
-            has_work = self._names or self._watches or self.problem
-            if has_work:
-                findings = await in_thread(self._poll, self._names, abandon_on_cancel=True)
-                self._publish(findings)
-                await trio.sleep(POLL_S)
-            else:
-                await self._due.wait()
-
-    def _publish(self, findings: Findings) -> None:
-        for watch in self._watches.values():
-            while watch.differences.news:
-                self._note(watch.differences.news.pop(0))
-        failure = "; ".join(watch.failure for watch in self._watches.values() if watch.failure)
-        has_new_mirrors = self.mirrors != self._polled_mirrors
-        if findings != Findings(self.problem, self.warnings) or failure != self.failure or has_new_mirrors:
-            self.mirrors = self._polled_mirrors
-            self.problem = findings.problem
-            self.warnings = findings.warnings
-            self.failure = failure
-            self._changed()
-        self._examined.set()
-
-    def _poll(self, names: list[str]) -> Findings:
-        """Return the first problem and all warnings of these resources, and stop watching any others. Blocks."""
-        problem = ""
-        warnings = []
-        try:
-            for name in self._watches.keys() - names:
-                self._watches[name].ledger.close()
-                # Unlike after a restart of the runner, nobody will see what happens to the disk next.
-                if name not in self._names:
-                    Resource(name).forget_looks()
-            self._watches = {name: self._watches.get(name) or ResourceWatch(name, self._log) for name in names}
-            for name, watch in self._watches.items():
-                findings = watch.poll(clock(), is_stalled=name in self.stalled)
-                problem = problem or findings.problem
-                warnings += findings.warnings
-            mirrors = (watch.mirror() for watch in self._watches.values())
-            self._polled_mirrors = tuple(filter(None, mirrors))
-        except (OSError, MemoryError, OperatorError) as error:
-            return Findings(f"cannot examine DRBD: {error}", self.warnings)
-        return Findings(problem, warnings)

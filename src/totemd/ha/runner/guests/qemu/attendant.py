@@ -15,8 +15,9 @@ from totemd.client._files import files_at
 from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.observation import Observation
 from totemd.ha.core.model.warning_kinds import DIVERTED, PAUSED_GUEST, UNSTARTABLE
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.mounts.table import mount_point
@@ -41,6 +42,7 @@ from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runtime import Report
 from totemd.ha.runner.guests.qemu.state import StateFile
 from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import lacking
 from totemd.host.shortage.threads import in_thread
@@ -67,12 +69,18 @@ _TRIALS: Final = trio.Semaphore(1)
 
 @record
 class _Result:
-    caveats: tuple[Caveat, ...] = ()
+    conditions: tuple[Condition, ...] = ()
     qemu_version: tuple[int, ...] = ()
 
 
-class Attendant:
-    """Attends to the QEMU guests among one service's units. `changed` is called when its attributes change."""
+class Attendant(ServiceSource):
+    """Attends to the QEMU guests among one service's units. `changed` is called when `transfer` changes."""
+
+    topic = "guests"
+    # The trials of all guests take turns, and each reports a hang by itself.
+    valid_s = PASSED_TRIAL_S
+    # A trial right after a stop would be in the way of a restart.
+    follows_changes = False
 
     def __init__(
         self,
@@ -83,10 +91,7 @@ class Attendant:
     ) -> None:
         self._nodeid, self._service, self._is_stopped, self._changed = nodeid, service, is_stopped, changed
         self._provided = trial.Provided()
-        self._round, self._closed = trio.CancelScope(), False
         self.units: dict[str, _Guest] = {}
-        self.warnings: tuple[Caveat, ...] = ()
-        self.qemu_version: tuple[int, ...] = ()
         self.transfer = Transfer()
         self._copy = trio.CancelScope()
 
@@ -101,20 +106,22 @@ class Attendant:
             any(unit.kind == "service" and (unit.name not in self.units or len(unit.programs) > 1) for unit in units),
         )
         self.transfer = replace(self.transfer, has_receiver=self._has_receiver())
-        self._round.cancel()
+        self.restart()
 
-    def close(self) -> None:
-        """Make `run` return."""
-        self._closed = True
-        self._round.cancel()
+    def concerns(self, service: Watched) -> bool:
+        return bool(self.units)
 
-    async def run(self) -> None:
-        """Examine the guests repeatedly."""
-        while not self._closed:
-            with trio.CancelScope() as self._round:
-                await self.examine()
-                is_unsettled = self.transfer.has_receiver or any(guest.is_unsettled for guest in self.units.values())
-                await (trio.sleep(UNSETTLED_S if is_unsettled else LOOK_S) if self.units else trio.sleep_forever())
+    def pause_s(self) -> float:
+        is_unsettled = self.transfer.has_receiver or any(guest.is_unsettled for guest in self.units.values())
+        return UNSETTLED_S if is_unsettled else LOOK_S
+
+    def first_result(self) -> Observation:
+        return Observation(conditions=self._conditions())
+
+    async def examine(self, service: Watched) -> tuple[Condition, ...]:
+        conditions = await self.look()
+        service.exposed.update(qemu_version=self.qemu_version)
+        return conditions
 
     def _has_receiver(self) -> bool:
         return any(guest.has_receiver for guest in self.units.values())
@@ -124,20 +131,26 @@ class Attendant:
             self.transfer = transfer
             self._changed()
 
-    async def examine(self, *, afresh: bool = False) -> None:
-        """Bring the attributes up to date. With `afresh`, do not rely on earlier trials."""
+    async def look(self, *, afresh: bool = False) -> tuple[Condition, ...]:
+        """Watch or try the guests. With `afresh`, do not rely on earlier trials."""
         self._report(replace(self.transfer, has_receiver=self._has_receiver()))
-        is_allowed = self._nodeid in (self._service().allow or (self._nodeid,))
-        guests = [guest for guest in self.units.values() if is_allowed or guest.directory.exists()]
-        for guest in guests:
+        for guest in self._attended():
             # During a stop, a trial could keep the service's mount busy.
             if self._is_stopped() or guest.directory.exists():
                 await guest.examine(self._provided, afresh=afresh)
-        warnings = tuple(caveat for guest in guests for caveat in guest.result.caveats)
-        version = max((guest.result.qemu_version for guest in guests), default=())
-        if (warnings, version) != (self.warnings, self.qemu_version):
-            self.warnings, self.qemu_version = warnings, version
-            self._changed()
+        return self._conditions()
+
+    def _attended(self) -> list["_Guest"]:
+        is_allowed = self._nodeid in (self._service().allow or (self._nodeid,))
+        return [guest for guest in self.units.values() if is_allowed or guest.directory.exists()]
+
+    def _conditions(self) -> tuple[Condition, ...]:
+        return tuple(condition for guest in self._attended() for condition in guest.result.conditions)
+
+    @property
+    def qemu_version(self) -> tuple[int, ...]:
+        """See `Exposure`."""
+        return max((guest.result.qemu_version for guest in self._attended()), default=())
 
     async def leave(self, environment: Mapping[str, str]) -> str:
         """Save the guests or shut them down. Return why one runs on instead, or "". Raises OSError.
@@ -188,7 +201,7 @@ class Attendant:
         if report.progress.phase is Phase.RELEASING or await guest.settle():
             self._report(replace(self.transfer, progress=replace(self.transfer.progress, phase=Phase.RELEASING)))
             return ""
-        self._round.cancel()
+        self.restart()
         self._report(replace(self.transfer, is_impossible=report.is_impossible))
         return report.cause or "the copy of its memory was interrupted"
 
@@ -231,7 +244,7 @@ class Attendant:
                 return await reception.relay(order)
         finally:
             self._report(replace(self.transfer, has_receiver=self._has_receiver()))
-            self._round.cancel()
+            self.restart()
 
     def note_starting(self) -> None:
         self.transfer = replace(self.transfer, pause_s=0.0)
@@ -349,7 +362,7 @@ class _Guest:
 
     def _failure(self, cause: object) -> _Result:
         text = f"the guest {self.name} would not start: {cause}"[:REASON_LENGTH_MAX]
-        return _Result((Caveat(f"{UNSTARTABLE}:{self.name}", text),))
+        return _Result((Condition(UNSTARTABLE, self.name, text),))
 
     def _try(self, provided: trial.Provided, afresh: bool) -> _Result:
         try:
@@ -376,21 +389,21 @@ class _Guest:
         with self._connected() as qemu:
             if not self._recover(qemu):
                 text = "the guest stays paused until the shared files record that its migration is given up"
-                return replace(self.result, caveats=(Caveat(f"{PAUSED_GUEST}:{self.name}", text),))
+                return replace(self.result, conditions=(Condition(PAUSED_GUEST, self.name, text, harms_clients=True),))
             started = runtime.read_started(self.directory)
-            caveats = (*self._diversion(qemu, started), *self._pause(qemu, started))
+            conditions = (*self._diversion(qemu, started), *self._pause(qemu, started))
             # Without a saved state, any QEMU will do.
-            return _Result(caveats, qemu.version() if started.settings.state_directory else ())
+            return _Result(conditions, qemu.version() if started.settings.state_directory else ())
 
-    def _diversion(self, qemu: Qemu, started: runtime.Started) -> Iterator[Caveat]:
+    def _diversion(self, qemu: Qemu, started: runtime.Started) -> Iterator[Condition]:
         note = runs.Note(started.run, started.new_images(qemu.drives()))
         if note != self._note:
             with files_at(None, "guest", _ANSWER_S) as files:
                 self._note = note if runs.write_note(files, self.name, note) else None
         if note.images and (text := settings.omission(self.name, note.images)):
-            yield Caveat(f"{DIVERTED}:{self.name}", f"the guest can neither move nor start again, because {text}")
+            yield Condition(DIVERTED, self.name, f"the guest can neither move nor start again, because {text}")
 
-    def _pause(self, qemu: Qemu, started: runtime.Started) -> Iterator[Caveat]:
+    def _pause(self, qemu: Qemu, started: runtime.Started) -> Iterator[Condition]:
         if qemu.status() in ("paused", "postmigrate"):
             StateFile(Path(started.settings.state_directory), self.name, started.run).undo_interrupted(qemu)
         if (status := qemu.status()) == "io-error":
@@ -405,4 +418,4 @@ class _Guest:
         else:
             text = f"the guest does not run, and its state in QEMU is {status}"
         if status != "running":
-            yield Caveat(f"{PAUSED_GUEST}:{self.name}", text)
+            yield Condition(PAUSED_GUEST, self.name, text, harms_clients=True)

@@ -1,0 +1,35 @@
+"""What all workloads on a host share."""
+
+from collections.abc import Callable, Sequence
+
+from totemd.ha.core.local.check_times import Standbys
+from totemd.ha.core.local.stalls import Partner
+from totemd.ha.runner.activation.timers import SharedStamps
+from totemd.ha.runner.addresses import Network
+from totemd.ha.runner.deadman import Deadman
+from totemd.ha.runner.footprint import Footprint
+from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.sources.scheduler import Scheduler
+from totemd.ids import NodeId
+from totemd.record import record
+
+
+@record
+class Facilities:
+    """The callbacks take the service's name."""
+
+    nodeid: NodeId
+    inventory: Inventory
+    network: Network
+    scheduler: Scheduler
+    kill: Callable[[Footprint], object]
+    """Kills a service at the end of the runner's current or next step, together with all others that are due."""
+    deadman: Deadman
+    stamps: SharedStamps
+    changed: Callable[[str], object]
+    publish_log: Callable[[str, Sequence[str]], object]
+    standbys: Callable[[str], Standbys]
+    log: Callable[[str], object] = print
+    note: Callable[[str, str, str], object] = print
+    """Records an event and its text in the history."""
+    partner: Callable[[str], Partner] = lambda _name: Partner()
