@@ -13,7 +13,7 @@ from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evalua
 from totemd.firewall.endpoints import CutOff
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Resources
-from totemd.ha.core.placing.plan import MemoryShortage
+from totemd.ha.forecast.results import MemoryShortage
 from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning, shown_conditions
 from worlds.noting import HistoryWorld
 

@@ -11,7 +11,7 @@ from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import diagnose, evaluate
-from totemd.ha.survival import Replica, obstacle_without
+from totemd.ha.forecast.voters import Replica, Voters
 from totemd.web.dashboard import quorum_margin
 from worlds.noting import HistoryWorld
 
@@ -131,7 +131,7 @@ def test_the_recorded_holder_takes_over_only_if_it_says_that_it_holds_the_vote(s
     own, peers = replace(READY, state=state, holder=survivor), replace(READY, state="stale", holder=survivor)
     local, views = (own, {2: peers}) if survivor == 1 else (peers, {2: own})
     replicas = [Replica(1, True), Replica(2, True)]
-    obstacle = obstacle_without(3 - survivor, [survivor], measured(local).status, replicas, views, str)
+    obstacle = Voters(measured(local).status, views, str, replicas).obstacle_without(3 - survivor)
     assert (obstacle is None) == (state == "holding")
 
 

@@ -23,7 +23,7 @@ from totemd.web.service_table import service_table
 from worlds.many_services import daemon_replies, service_files
 
 
-def view_of(nodes, services, lost=0, offline=(), special=(), **reported):
+def view_of(nodes, services, lost=0, offline=(), special=(), failing=(), **reported):
     """With `special`, only those nodes have the `reported` fields in their reports."""
     replies = daemon_replies(nodes, lost)
     ring = decode(Status, replies["status"])
@@ -33,7 +33,8 @@ def view_of(nodes, services, lost=0, offline=(), special=(), **reported):
         paths = [f"{NODES}/{nodeid}" for nodeid in special]
         contents = service_files(nodes, services) | {path: contents[path] for path in paths}
     files = {path: (1, data) for path, data in contents.items()}
-    replicas = [Replica(node.nodeid, node.state == "member" and node.nodeid not in offline) for node in known]
+    online = {node.nodeid for node in known if node.state == "member"}.difference(offline)
+    replicas = [Replica(node.nodeid, node.nodeid in online, disk_fails=node.nodeid in failing) for node in known]
     return View(Snapshot(files), ring, known, ring.service_runners, "", replicas)
 
 

@@ -5,6 +5,7 @@ from itertools import combinations
 from types import SimpleNamespace
 
 import pytest
+from test_many_services import checked, view_of
 
 from totemd.alerts.problems import inhibited
 from totemd.client.records import ClusterWarning, HistoryEvent
@@ -110,7 +111,5 @@ def test_a_current_fault_comes_before_any_healed_ones():
 )
 @pytest.mark.parametrize(("sick", "codes"), [(1, []), (2, ["service_failover.disks"])])
 def test_a_failover_needs_a_majority_of_disks_besides_the_owner_s(fault, sick, codes):
-    state = state_of(without())
-    reports = tuple(replace(each, **fault) if each.nodeid == sick else each for each in state.store.reports)
-    state = replace(state, store=replace(state.store, survey=SurveyResults(reports)))
-    assert [each.code for each in evaluate(state) if each.failed and each.check == "service_failover"] == codes
+    view = view_of(3, 1, failing=[sick] if StoreReport(sick, **fault).cannot_write else [])
+    assert [each.code for each in checked(view) if each.failed and each.check == "service_failover"] == codes

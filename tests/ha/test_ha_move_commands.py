@@ -139,7 +139,7 @@ def test_a_save_is_forecast_and_needs_no_new_release(admin, files, source, metho
 
 
 def test_the_operations_take_save_but_not_together_with_live(admin):
-    session = SimpleNamespace(services=admin)
+    session = SimpleNamespace(services=admin, warnings=[])
     for operation, subject in ((services.move_service, NAME), (services.drain_node, "n1")):
         assert operation.function(session, subject, save=True, dry_run=True).plan[0].method == "saved"
         with pytest.raises(CommandError, match="not both"):

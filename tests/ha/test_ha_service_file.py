@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from totemd.admin.errors import CommandError
 from totemd.admin.service_files import node_names, with_node_ids
 from totemd.client.errors import Refused
+from totemd.client.records import Votes
 from totemd.documents import InvalidDocument, encode
 from totemd.ha.admin import Admin, access
 from totemd.ha.admin.applying import submit_file
@@ -19,6 +20,7 @@ from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
 from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.forecast.voters import Replica
 from totemd.ha.service_file.reading import parse
 from totemd.ha.service_file.writing import export
 from totemd.ha.settings import BLANK, DEFAULTS, settings_of, with_values
@@ -64,12 +66,14 @@ class Cluster:
                 1,
                 encode(NodeReport(f"runner{nodeid}", services=fitness, version=self.version)),
             )
-        nodes = [SimpleNamespace(nodeid=nodeid, name=name, address="", links=()) for nodeid, name in NAMES.items()]
+        nodes = [
+            SimpleNamespace(nodeid=nodeid, name=name, address="", links=(), votes=1) for nodeid, name in NAMES.items()
+        ]
         ring = SimpleNamespace(nodeid=1, members=nodes, quorate=True, quorum_overlap="", witness=None)
         ring.cluster_version = ClusterVersion.of([ProgramVersion(2, "ling", "totemd", self.version, is_present=True)])
-        view = View(Snapshot(files), ring, nodes, {f"runner{nodeid}": nodeid for nodeid in NAMES}, "")
-        view.obstacle_without = lambda *_: None
-        return view
+        ring.votes = Votes(3, 3, 3, 2)
+        replicas = [Replica(nodeid, True) for nodeid in (1, 2, 3)]
+        return View(Snapshot(files), ring, nodes, {f"runner{nodeid}": nodeid for nodeid in NAMES}, "", replicas)
 
     current_view = view
 

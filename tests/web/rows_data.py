@@ -158,6 +158,11 @@ def begin_move(admin):
     admin.move("app", 2)
 
 
+def fates(cluster, values, result):
+    rows = result.get("forecast", result)["services"]
+    return [(row["name"], row["outcome"], row["nodeid"]) for row in rows] == [("app", "moves", 2)]
+
+
 AUTHOR = "root on hake"
 APP = "/services/app"
 ADD, SETTINGS = "service add app --unit app --prefer ling --grace 60", {"units": ["app"], "prefer": ["ling"]}
@@ -233,6 +238,7 @@ SERVICES = (
     ("begin_service_maintenance", "service maintenance on app", f"PUT {APP}/maintenance", None, RUNNING, holds(lambda _, app, v: app.definition.maintenance)),
     ("end_service_maintenance", "service maintenance off app", f"DELETE {APP}/maintenance", None, FROZEN, holds(lambda view, *_: not view.in_maintenance("app"))),
     ("drain_node", "node drain hake", "POST /nodes/hake/drain", None, RUNNING, runs_on("ling")),
+    ("rebalance_services", "service rebalance", "POST /rebalance", None, service(before=lambda admin: admin.move("app", 2)), runs_on("hake")),
     ("undrain_node", "node undrain hake", "POST /nodes/1/undrain", None, service(before=lambda admin: admin.drain(1)), holds(lambda view, *_: not view.snapshot.policy.drained)),
 )  # fmt: skip
 
@@ -255,7 +261,7 @@ REFUSALS = (
     ("drain_node", "oncall", "node drain 1", "POST /nodes/1/drain", None, service(allow=(1,), prefer=()), (1, 422, "no other node can run")),
 )  # fmt: skip
 
-STEERING = "restart_service", "move_service", "cancel_move", "drain_node", "undrain_node"
+STEERING = "restart_service", "move_service", "cancel_move", "drain_node", "undrain_node", "rebalance_services"
 
 ROWS = (
     *(Row(name, "operator", f"files {words}", *request, tree, effect) for name, words, *request, effect in FILES),
@@ -288,6 +294,16 @@ ROWS = (
         None,
         RUNNING,
         lambda cluster, values, result: 'prefer = ["hake", "ling"]' in result["toml"],
+        slow=True,
+    ),
+    Row(
+        "forecast_node",
+        "viewer",
+        "node drain hake --dry-run --as-failure",
+        "GET /nodes/hake/forecast",
+        None,
+        RUNNING,
+        fates,
         slow=True,
     ),
     *(Row(name, "oncall" if name in STEERING else "admin", *rest, slow=True) for name, *rest in (*SERVICES, *WARNINGS)),

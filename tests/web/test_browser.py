@@ -424,6 +424,28 @@ def test_the_page_agrees_with_itself_about_drained_nodes(page, cluster, hosts):
     assert "is drained" not in page.locator("body").inner_text()
 
 
+def test_a_nodes_page_says_what_its_failure_would_do(page, cluster, hosts):
+    cluster.api("PUT", "/services/web", {"units": ["nginx.service"], "prefer": [2, 3], "grace_s": 60})
+    cluster.api("PUT", "/services/db", {"units": ["db.service"], "allow": [2], "grace_s": 60})
+    log_in(page, cluster, "/node?id=2")
+    page.locator("#forecast p.bad", has_text="db").wait_for()
+    page.locator("#forecast p:not(.bad)", has_text="web starts on tope").wait_for()
+    assert page.locator("#forecast p.bad").count() == 1
+    check(page, "forecast")
+
+
+def test_a_rebalance_is_previewed_and_carried_out(page, cluster, hosts):
+    cluster.api("PUT", "/services/web", {"units": ["nginx.service"], "prefer": [2], "grace_s": 60})
+    cluster.api("POST", "/services/web/move", {"nodeid": 3})
+    log_in(page, cluster, "/services")
+    for button in ("Rebalance", "Preview"):
+        press(page, button)
+    page.get_by_text("web stops, and starts on ling").wait_for()
+    Mouse(page).press("Rebalance")
+    conclude(page)
+    assert cluster.api("GET", "/services/web").body["node"] == "ling"
+
+
 def test_a_node_has_one_button_that_stops_its_daemon(page, cluster):
     log_in(page, cluster, "/node?id=2")
     assert page.get_by_role("button", name="daemon").all_inner_texts() == ["Shut down the daemon"]

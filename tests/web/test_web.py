@@ -25,6 +25,7 @@ from totemd.client.errors import ConnectionLost
 from totemd.client.records import Node, decode_nodes, decode_status
 from totemd.diagnosis.finding import Remedy
 from totemd.diagnosis.rules import RULES
+from totemd.ha.forecast.voters import Voters
 from totemd.record import replace
 from totemd.web import agent, manual
 from totemd.web.actions import action, quorum_effect, remedy_actions
@@ -319,7 +320,7 @@ def test_commands_about_a_node_say_what_becomes_of_quorum():
     status, (_, other, *_) = decode_status(STATUS), decode_nodes(NODES)
     assert action("kill_node", node=other).command == "totemctl node kill n2"
     assert action("kill_node", node=replace(other, name="a;b")).command == "totemctl node kill 2"
-    assert "has 2 votes and needs 2, so quorum is kept" in quorum_effect(other, status)
+    assert "has 2 votes and needs 2, so quorum is kept" in quorum_effect(Voters(status, {}).quorum_without([2]))
 
 
 def test_the_agent_is_not_asked_to_run_another_command_than_the_one_shown():

@@ -14,9 +14,13 @@ from totemd.ha.admin import Proposal, find_service, order, own_shell
 from totemd.ha.admin.moves import PlannedMove, outcomes
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.forecast.memory import overcommitted_now
+from totemd.ha.forecast.prediction import obstacle_without
+from totemd.ha.forecast.results import Event, Forecast
+from totemd.ha.forecast.takeover import about_unfenced
 from totemd.ha.host_files import hold_path
 from totemd.ha.settings import BY_KEY, Kind, Settings, canonical
-from totemd.ha.status import Overview, View, about_unfenced, by_text, failure_logs
+from totemd.ha.status import Overview, View, by_text, failure_logs
 from totemd.ids import NodeId
 from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.ownership.migration import Manner
@@ -29,6 +33,7 @@ _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the prev
 _Live: TypeAlias = Annotated[bool, Field("Move virtual machines live or not at all", in_query=True)]
 _Save: TypeAlias = Annotated[bool, Field("Save and resume virtual machines instead of moving them live", in_query=True)]
 _DryRun: TypeAlias = Annotated[bool, Field("Only say how each service would move", in_query=True)]
+_Event: TypeAlias = Annotated[Literal["failure", "drain"], Field("What happens to the node")]
 Risk: TypeAlias = Literal["unfenced-disk"] | None
 
 NODE_ROWS_MAX: Final = 32 * EARLIER_SERVICES_MAX
@@ -47,6 +52,7 @@ class ServiceChange:
     those would be more than 3200 together.
 
     For a move or drain, `plan` is what was expected beforehand, and `outcomes` say how the virtual machines have moved.
+    A drain also has the `forecast` on which it was based.
     """
 
     changed: bool
@@ -57,6 +63,7 @@ class ServiceChange:
     warnings: tuple[str, ...] = ()
     plan: tuple[PlannedMove, ...] = ()
     outcomes: tuple[str, ...] = ()
+    forecast: Forecast | None = None
 
 
 def _declare(title: str, command: str, route: str, audit: str, risk: str = "", *, typed: bool = False) -> Declaration:
@@ -103,6 +110,7 @@ def _finish(
         tuple(session.warnings),
         change.plan,
         moved,
+        change.forecast,
     )
 
 
@@ -114,15 +122,26 @@ def _manner(*, live: bool, save: bool) -> Manner:
     return Manner.SAVE if save else Manner.ANY
 
 
-def _rehearsed(view: View, change: Change, affected: Sequence[str]) -> ServiceChange:
-    return ServiceChange(change.changed, bounded_overview(view, affected), affected=tuple(affected), plan=change.plan)
+def _rehearsed(session: Session, view: View, change: Change, affected: Sequence[str]) -> ServiceChange:
+    for text in change.warnings:
+        session.warn(text)
+    return ServiceChange(
+        change.changed,
+        bounded_overview(view, affected),
+        affected=tuple(affected),
+        warnings=tuple(session.warnings),
+        plan=change.plan,
+        forecast=change.forecast,
+    )
 
 
 def warn_of_fallbacks(session: Session, change: Change) -> None:
-    """Say which guests are not expected to move live, and why."""
+    """Say which guests are not expected to move live, and what else is expected to go wrong."""
     for move in change.plan:
         if move.reason:
             session.warn(move.text)
+    for text in change.warnings:
+        session.warn(text)
 
 
 def bounded_overview(view: View, affected: Iterable[str]) -> Overview:
@@ -256,7 +275,7 @@ def final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
     if waited and service.definition and service.definition.started and view.awaits_check(name):
         yield f"the followed check of {name} passes on no node, so none holds its addresses yet"
     # Without the wait, the nodes have yet to say whether they can run it.
-    expected = view.obstacle_without(service.nodeid, allow or view.members)
+    expected = obstacle_without(view, service.nodeid, allow or view.members)
     if service.definition and view.has_unfenced_disk(service.definition):
         where = " from a node without a fence device," if service.definition.fenceable_among(view.fenceable) else ""
         yield f"no automatic takeover{where} because {about_unfenced(name, service.definition)}"
@@ -305,7 +324,7 @@ def move_service(
     nodeid = 0 if node is None else _nodeid(before, node)
     change = session.services.move(name, nodeid, manner=_manner(live=live, save=save), dry_run=dry_run)
     if dry_run:
-        return _rehearsed(before, change, [name])
+        return _rehearsed(session, before, change, [name])
 
     def warnings(view: View) -> Iterator[str]:
         found = view.snapshot.definitions.get(name)
@@ -487,7 +506,7 @@ def drain_node(
     nodeid = _nodeid(view, node, "not_found")
     change = session.services.drain(nodeid, manner=_manner(live=live, save=save), dry_run=dry_run)
     if dry_run:
-        return _rehearsed(view, change, view.owned_by(nodeid))
+        return _rehearsed(session, view, change, view.owned_by(nodeid))
     advice = (
         f"{view.label(nodeid)} was drained. `totemctl node undrain {shlex.quote(node)}` lets it run services again."
     )
@@ -501,5 +520,50 @@ def undrain_node(session: Session, node: NodeName) -> ServiceChange:
     # A node may have been removed while it was drained.
     is_listed = node in map(str, view.snapshot.policy.drained)
     nodeid = int(node) if is_listed else _nodeid(view, node, "not_found")
-    advice = f"{view.label(nodeid)} was undrained."
+    advice = f"{view.label(nodeid)} was undrained. `totemctl service rebalance` spreads the services again."
     return _finish(session, session.services.undrain(nodeid), 0, view.owned_by(nodeid), advice)
+
+
+@operation(
+    _steer(
+        "Rebalance",
+        "service rebalance",
+        "POST /rebalance",
+        "that the services be rebalanced",
+        f"Each service that moves is interrupted until it has started again. {_LIVE}",
+    )
+)
+def rebalance_services(
+    session: Session, wait_s: Wait = WAIT_S, live: _Live = False, save: _Save = False, dry_run: _DryRun = False
+) -> ServiceChange:
+    """Spread the services over the nodes again: by memory, by their settings, and evenly. Move no more than needed."""
+    before = session.services.view()
+    change = session.services.rebalance(manner=_manner(live=live, save=save), dry_run=dry_run)
+    affected = [move.name for move in change.plan]
+    if dry_run:
+        return _rehearsed(session, before, change, affected)
+
+    def warnings(view: View) -> Iterator[str]:
+        if wait_s:
+            yield from (short.text for short in overcommitted_now(view))
+
+    advice = "" if change.changed else "No move would improve the placement."
+    return _finish(session, change, wait_s, affected, advice, warnings, before)
+
+
+@operation(
+    Declaration(
+        "Forecast", "node drain NODE --dry-run --as-failure", route="GET /nodes/{nodeid}/forecast", right="status"
+    )
+)
+def forecast_node(session: Session, node: NodeName, event: _Event = "failure") -> Forecast:
+    """Say what would happen to quorum, the shared files and the services if a node failed or were drained now."""
+    return forecast_in(session.services.view(), node, Event(event))
+
+
+def forecast_in(view: View, node: str, event: Event) -> Forecast:
+    """Return the forecast for the node of this name or id. Raise Refused if the view may be outdated."""
+    nodeid = _nodeid(view, node, "not_found")
+    if not view.ring.quorate:
+        raise Refused("no_quorum", "this node has no quorum, so it cannot tell where the services run")
+    return view.forecast(nodeid, event)

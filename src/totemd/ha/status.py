@@ -5,7 +5,6 @@ from functools import cached_property
 from typing import Final
 
 from totemd.client.records import Node, Status, WitnessStatus, sees_peer
-from totemd.client.versions import version_in
 from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests
 from totemd.ha.core.model.conditions import Condition, Effect
@@ -14,31 +13,31 @@ from totemd.ha.core.model.observation import (
     Ability,
     Activity,
     Observation,
-    combine,
-    maybe_present,
-    maybe_unable,
 )
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
-from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
-from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK, UNFENCED_DISK, UNOBSERVED
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK
 from totemd.ha.core.placing.eligibility import TOO_OLD
-from totemd.ha.core.placing.placement import Placement
-from totemd.ha.core.placing.plan import Destination, MemoryShortage, destinations, partners_of, plan, shortages
+from totemd.ha.core.placing.layout import Destination, partners_of
+from totemd.ha.core.placing.plan import destinations
 from totemd.ha.core.placing.reasons import in_retrospect
 from totemd.ha.core.placing.risks import risks_on
 from totemd.ha.core.placing.suspension import why_no_reset, why_spared, why_suspended
-from totemd.ha.core.power.switching import why_no_switch, with_switches
+from totemd.ha.core.power.switching import why_no_switch
+from totemd.ha.forecast.cluster import Cluster
+from totemd.ha.forecast.memory import overcommitted_now, shortage_in
+from totemd.ha.forecast.prediction import forecast, obstacle_without
+from totemd.ha.forecast.results import Event, Forecast, MemoryShortage, Obstacle, Overcommitment, ServiceForecast
+from totemd.ha.forecast.takeover import ESCAPING, RETURNING, UNFENCED_CAUSE, why_not_freed
+from totemd.ha.forecast.voters import Replica
 from totemd.ha.logs import decode_log, log_path
-from totemd.ha.survival import Obstacle, Replica, obstacle_without
 from totemd.ids import NodeId
-from totemd.naming import NAMES_MAX, abbreviated, in_ranges, join_texts, phrase
+from totemd.naming import NAMES_MAX, abbreviated, join_texts, phrase
 from totemd.ownership.migration import NO_MIGRATION, Migration
 from totemd.ownership.rules import FROZEN, RESERVED, OwnerRecord
 from totemd.ownership.states import State, parse_published
 from totemd.record import record, replace
-from totemd.releases import PREVIOUS, Part
 
 STATES: Final = {
     State.RUNNING: "the service's units and addresses are active on the node that owns it",
@@ -58,9 +57,7 @@ EXPOSED: Final = f"users other than root can write the file: run `chown -R root`
 """The error message for a file that totemd-services does not trust, because non-root users can write it."""
 
 
-ESCAPING: Final = "the service's payload runs outside its units, where totemd cannot be sure to stop it"
-RETURNING: Final = "an unidentified container or guest may start again when its former node boots"
-UNFENCED_CAUSE: Final = "the service has a disk without fencing"
+_DISK_FAILS: Final = "its replica of the shared files cannot write to its disk, so it could not record a takeover"
 
 
 @record
@@ -178,6 +175,8 @@ class ServiceStatus:
     """Whether the service has a QEMU guest."""
     migration: Migration | None = None
     """The current or last planned move of its guests."""
+    failing_disks: tuple[NodeId, ...] = ()
+    """If `lack` is "replicas" only because the disks of some fail, their nodes."""
 
 
 @record
@@ -207,9 +206,11 @@ class Overview:
     fence_devices: tuple[DeviceStatus, ...] = ()
     memory_shortages: tuple[MemoryShortage, ...] = ()
     """The nodes whose services would not fit on the others."""
+    overcommitted: tuple[Overcommitment, ...] = ()
+    """The nodes that lack memory now."""
 
 
-class View:
+class View(Cluster):
     """Derives the status of each highly available service from the shared files, ring membership and quorum."""
 
     def __init__(
@@ -224,70 +225,24 @@ class View:
         entries: Iterable[bytes] = (),
         witness_views: Mapping[NodeId, WitnessStatus] | None = None,
     ) -> None:
-        """Combine the data from which the status of the highly available services is derived.
-
-        `present` maps the id of each connected totemd-services process to its node. `read_only` says why the shared
-        files cannot be written, and is empty if they can. `witness_views` are those of the other members.
-        `logs` holds the failure logs by path, and `entries` are those of the runners in the member records.
-        """
-        self.snapshot = snapshot
-        self.ring = ring
-        self.nodes = nodes
-        self.present = present
-        self.announced = Signals(present, entries)
-        self.members = {member.nodeid for member in ring.members}
-        self.version = version_in(ring)
-        """The cluster version."""
-        self.too_old = self._find_too_old()
-        """The nodes whose runner or daemon is, or last was, older than the previous release (OWN-27)."""
-        self.fenceable = with_switches(snapshot.fence_devices) - self.too_old
-        self._read_only = read_only
-        self._replicas = replicas
-        self._absent_stores = {one.nodeid for one in replicas} - {one.nodeid for one in replicas if one.here}
-        self._witness_views = witness_views or {}
+        """`logs` holds the failure logs by path, and `witness_views` are those of the other members."""
+        super().__init__(snapshot, ring, nodes, present, read_only, replicas, entries, witness_views)
         self._logs = logs or {}
-        self._labels = {node.nodeid: printable(node.name) for node in nodes}
         self._node_rows: dict[str, tuple[NodeFitness, ...]] = {}
-        self._obstacles: dict[object, Obstacle | None] = {}
-        paths = (path.rpartition("/") for path in snapshot.invalid)
-        self.names = sorted({*snapshot.definitions, *(name for above, _, name in paths if above == DEFINITIONS)})
-        """The names of all services, including those with an invalid definition."""
+        self._forecasts: dict[tuple[NodeId, Event], Forecast] = {}
+        self._fates: dict[NodeId, dict[str, ServiceForecast]] = {}
+        """The services in the forecast of each node's failure, by name."""
 
     def with_definitions(self, definitions: Mapping[str, Definition]) -> "View":
-        """Return a forecast of this view with only these services, for checks and placement."""
+        """Return a copy of this view with only these services, for checks and placement."""
         snapshot = self.snapshot.with_definitions(definitions)
-        forecast = View(snapshot, self.ring, self.nodes, self.present, self._read_only)
-        forecast.announced = self.announced
-        return forecast
+        return View(snapshot, self.ring, self.nodes, self.present, self.read_only, entries=self.entries)
 
-    def _find_too_old(self) -> set[NodeId]:
-        too_old = set()
-        for program in self.version.programs:
-            # A node that no member remembers has no version.
-            if program.part in (Part.DAEMON, Part.RUNNER) and program.version and program.release < PREVIOUS:
-                too_old.add(program.nodeid)
-        for nodeid, report in self.snapshot.reports.items():
-            # An upgraded member keeps its old report for as long as there is no service.
-            is_latest = report.instance in self.present or nodeid not in self.members
-            if report.is_too_old and is_latest:
-                too_old.add(nodeid)
-        return too_old
-
-    def label(self, *nodeids: NodeId) -> str:
-        """Return the names of all the given nodes. A long list has ranges."""
-        return in_ranges(map(self._node_name, nodeids))
-
-    def short_label(self, *nodeids: NodeId) -> str:
-        """Name the nodes in a progress message, which may omit some."""
-        return abbreviated(map(self._node_name, nodeids))
-
-    def _node_name(self, nodeid: NodeId) -> str:
-        return self._labels.get(nodeid) or f"node {nodeid}"
-
-    def held(self, name: str) -> OwnerRecord | None:
-        """Return the record of which node owns service `name`, or None if no node does."""
-        found = self.snapshot.owners.get(name)
-        return found if found is not None and found.owner.instance else None
+    def forecast(self, nodeid: NodeId, event: Event = Event.FAILURE) -> Forecast:
+        """Return what happens if a node fails or is drained now."""
+        if (nodeid, event) not in self._forecasts:
+            self._forecasts[nodeid, event] = forecast(self, nodeid, event)
+        return self._forecasts[nodeid, event]
 
     def migration(self, name: str) -> Migration:
         """Return the current or last planned move of a service's guests, in printable form."""
@@ -300,31 +255,9 @@ class View:
             return NO_MIGRATION
         return replace(stored.migration, reason=printable(stored.migration.reason))
 
-    def owned_by(self, nodeid: NodeId) -> list[str]:
-        """Return the names of the services that a node owns."""
-        return [name for name in self.names if (found := self.held(name)) and found.owner.nodeid == nodeid]
-
-    def in_maintenance(self, name: str) -> bool:
-        """Return whether maintenance is on for the service `name`, or for all services."""
-        definition = self.snapshot.definitions.get(name)
-        return self.snapshot.policy.maintenance or (definition is not None and definition.maintenance)
-
-    def placement(self, name: str) -> Placement:
-        """Work out which nodes can run service `name`. The service must have a valid definition."""
-        return self._placements[name]
-
-    @cached_property
-    def _placements(self) -> dict[str, Placement]:
-        definitions = self.snapshot.definitions.items()
-        placements = {
-            name: Placement(self.snapshot, self.present, name, one, self.announced) for name, one in definitions
-        }
-        plan(placements, {})
-        return placements
-
     def destinations(self, names: Collection[str], target: NodeId = 0) -> dict[str, Destination]:
         """Return where these services would go if they left their nodes together, and whether they fit there."""
-        return destinations(self._placements, names, target)
+        return destinations(self.placements, names, target)
 
     def overview(self, names: Iterable[str] | None = None) -> Overview:
         """Return the state of all services, or of those in `names`, which must exist."""
@@ -337,8 +270,15 @@ class View:
             drained,
             invalid,
             self.fence_devices(),
-            tuple(shortages(self._placements)),
+            self._memory_shortages(),
+            overcommitted_now(self),
         )
+
+    def _memory_shortages(self) -> tuple[MemoryShortage, ...]:
+        placements = self.placements.values()
+        hosts = {placement.standing.host for placement in placements if placement.memory_mib}
+        shortages = (shortage_in(self.forecast(nodeid)) for nodeid in sorted(hosts - {0}))
+        return tuple(filter(None, shortages))
 
     def fence_devices(self) -> tuple[DeviceStatus, ...]:
         """Return the state of all fence devices."""
@@ -365,36 +305,10 @@ class View:
             return definition.fencing == Fencing.POWER
         return any(one[name].power_fenced for one in self.snapshot.fitness.values() if name in one)
 
-    def all_have_devices(self, definition: Definition, devices: Collection[NodeId]) -> bool:
-        """Return whether every node that may run a service is one of `devices`."""
-        allowed = {node.nodeid for node in self.nodes if not definition.allow or node.nodeid in definition.allow}
-        return bool(allowed) and allowed.issubset(definition.fenceable_among(devices))
-
-    def has_unfenced_disk(self, definition: Definition, owner: NodeId | None = None) -> bool:
-        """Return whether a disk prevents a takeover from `owner`, or from any allowed node (OWN-28)."""
-        fenceable = definition.fenceable_among(self.snapshot.fence_devices.keys() - self.too_old)
-        has_device = owner in fenceable if owner else self.all_have_devices(definition, fenceable)
-        # If a power-off is demanded, accepting the disk's risk would change nothing.
-        return definition.needs_fence_device and not has_device and definition.fencing != Fencing.POWER
-
     def why_no_power_off(self, name: str, definition: Definition, nodeid: NodeId, units: Sequence[ManagedUnit]) -> str:
         """Return why a node cannot be powered off, if a takeover of these `units` would need that; or ""."""
         risks = risks_on(nodeid, definition, units, self.snapshot.fence_devices)
-        return self._why_unfenceable(name, nodeid) if risks.needs_power_off else ""
-
-    def _why_unfenceable(self, name: str, nodeid: NodeId) -> str:
-        device = self.snapshot.fence_devices.get(nodeid)
-        if device and (reason := why_no_switch(device.agent)):
-            return f"{reason}; give {self.label(nodeid)} another device with `totemctl fence set`"
-        reports = self.snapshot.device_reports(nodeid, self.present).values()
-        if reports and (all(one.problem for one in reports) or any(one.lies for one in reports)):
-            return f"the fence device of {self.label(nodeid)} is broken"
-        if nodeid in self.fenceable:
-            return ""
-        return (
-            "the service needs fencing, and its node has no device "
-            f"(see `totemctl fence set`, and --fencing of `totemctl service set {name}`)"
-        )
+        return self.why_unfenceable(name, nodeid) if risks.needs_power_off else ""
 
     def _fencing(self, name: str, found: OwnerRecord) -> str:
         """Say how far the fencing of a blocked or lost owner is; empty if none is to be expected."""
@@ -417,7 +331,7 @@ class View:
             if error == EXPOSED:
                 return State.INVALID, error
             return State.INVALID, f"{error}; correct the definition with `totemctl service add {name} --replace`"
-        if self._read_only or not self.ring.quorate:
+        if self.read_only or not self.ring.quorate:
             return State.UNKNOWN, self._why_unknown(held)
         if held is None:
             return self._without_owner(name, self._fitness(name, definition))
@@ -436,11 +350,11 @@ class View:
     def service(self, name: str) -> ServiceStatus:
         """Return the status of the highly available service `name`, which must exist."""
         definition, found = self.snapshot.definitions.get(name), self.held(name)
-        is_current = self.ring.quorate and not self._read_only
+        is_current = self.ring.quorate and not self.read_only
         nodes = self._fitness(name, definition) if definition and is_current else ()
         state, reason = self.state(name)
         nodeid = found.owner.nodeid if found else None
-        obstacle = self._obstacle(name, nodes) or self._lost_dependency(name) or Obstacle("", "")
+        obstacle = self._obstacle(name, nodes) or Obstacle("", "")
         token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
         node = self.label(nodeid) if nodeid else None
         beside = self._unwanted_neighbours(name, nodeid) if definition and nodeid else ()
@@ -463,91 +377,36 @@ class View:
             obstacle.lack,
             has_guests=definition is not None and has_guests(self.placement(name)),
             migration=migration if migration.source else None,
+            failing_disks=self._failing_disks(name) if obstacle.lack == "replicas" else (),
         )
-
-    def obstacle_without(self, owner: NodeId | None, able: Collection[NodeId]) -> Obstacle | None:
-        """Return why none of the `able` nodes would take over from `owner`. Without one, any of them may become it."""
-        if self._read_only and self.ring.quorate:
-            return Obstacle("replicas", "the shared files are read-only")
-        cluster = self.ring, self._replicas, self._witness_views, self.label
-        owners = [owner] if owner else able or [self.ring.nodeid]
-        key = owner, tuple(able)
-        if key not in self._obstacles:
-            self._obstacles[key] = next(filter(None, (obstacle_without(one, able, *cluster) for one in owners)), None)
-        return self._obstacles[key]
 
     def _obstacle(self, name: str, nodes: Sequence[NodeFitness]) -> Obstacle | None:
-        found = self.held(name)
-        risk = "maintenance is on" if self.in_maintenance(name) else self.ring.quorum_overlap
-        definition = self.snapshot.definitions.get(name)
-        if definition and self.has_unfenced_disk(definition, found.owner.nodeid if found else None):
-            risk = risk or about_unfenced(name, definition)
-        elif found and found.may_return:
-            risk = risk or RETURNING
-        elif found and found.power_fenced and not (found.unfenced_disk and found.owner.nodeid in self.fenceable):
-            risk = risk or self._why_unfenceable(name, found.owner.nodeid)
-        elif found and found.unfenced_disk:
-            risk = risk or f"{self.label(found.owner.nodeid)} has yet to apply the change to its disk's fencing"
-        elif found and found.escapes:
-            risk = risk or ESCAPING
-        if risk:
-            return Obstacle("safety", risk)
-        if nodes and (copies := self.why_held_back(name)):
-            return Obstacle("safety", copies)
-        able = [node.nodeid for node in nodes if node.ready or self._awaits_only_check(name, node)]
-        return self.obstacle_without(found.owner.nodeid if found else None, able)
+        """Return why no node would take over if the owner failed now."""
+        held = self.held(name)
+        owner = held.owner.nodeid if held else None
+        if owner and name in self.placements and (fate := self._fate(owner, name)):
+            return Obstacle(fate.lack, fate.reason) if fate.reason else None
+        # The service is not meant to run now, or has yet to get an owner.
+        if cause := why_not_freed(self, name) or (self.why_held_back(name) if nodes else ""):
+            return Obstacle("safety", cause)
+        able = [one.nodeid for one in nodes if one.ready or self.awaits_only_check(self.placement(name), one.nodeid)]
+        return obstacle_without(self, owner, able)
 
-    def _awaits_only_check(self, name: str, node: NodeFitness) -> bool:
-        return node.check_fails and not self.placement(name).eligibility.forecast(node.nodeid).obstacle
+    def _fate(self, owner: NodeId, name: str) -> ServiceForecast | None:
+        if owner not in self._fates:
+            self._fates[owner] = {row.name: row for row in self.forecast(owner).services}
+        return self._fates[owner].get(name)
 
-    def why_held_back(self, name: str) -> str:
-        """Say which copies, seen or possible, keep every node from taking the service; empty if none do."""
-        placement = self.placement(name)
-        nodeids = placement.sightings.strays or placement.sightings.unobserved
-        if not nodeids:
-            return ""
-        where = self.label(*nodeids)
-        evidence = printable(placement.eligibility.observation(nodeids[0]).evidence)
-        if placement.sightings.strays:
-            return f"some of its units or addresses are still active on {where} ({evidence})"
-        ids = " ".join(f"{UNOBSERVED}:{nodeid}" for nodeid in nodeids)
-        return (
-            f"it may be active on {where} ({evidence}); fix that, or make sure that it is not active there and run "
-            f"`totemctl service acknowledge {name} {ids}`"
-        )
-
-    def _observation(self, placement: Placement, nodeid: NodeId) -> Observation:
-        """Return a node's observation, which is unknown unless the node could report a change (OWN-34)."""
-        if nodeid in placement.sightings.strays:
-            return placement.eligibility.observation(nodeid)
-        if nodeid not in self.members:
-            cause = "the node is down or unreachable"
-        elif nodeid not in self.present.values():
-            cause = "totemd-services is not running on the node"
-        elif nodeid in self._absent_stores:
-            cause = "the node cannot report, because its replica of the shared files is offline"
-        else:
-            return placement.eligibility.observation(nodeid)
-        return combine(maybe_present(cause), maybe_unable(cause))
-
-    def _lost_dependency(self, name: str) -> Obstacle | None:
-        """Find a service that `name` starts after, and that would not run again after the loss of the owner."""
-        definitions, found, restarting = self.snapshot.definitions, self.held(name), [name]
-        for each in restarting:
-            for needed in definitions[each].after:
-                if not found or needed not in definitions or needed in restarting:
-                    continue
-                if (held := self.held(needed)) is None:
-                    return Obstacle("service", f"the service starts after {needed}, which does not run")
-                if held.owner.nodeid == found.owner.nodeid:
-                    if self._obstacle(needed, self._fitness(needed, definitions[needed])):
-                        return Obstacle("service", f"the service starts after {needed}, which cannot fail over")
-                    restarting.append(needed)
-        return None
+    def _failing_disks(self, name: str) -> tuple[NodeId, ...]:
+        """Return the nodes whose disks would keep every node from claiming the service if its owner failed."""
+        held = self.held(name)
+        if held is None:
+            return ()
+        return self.voters.after_failure(held.owner.nodeid).failing_disks
 
     @cached_property
     def _partners(self) -> dict[str, set[str]]:
-        return partners_of(self._placements)
+        return partners_of(self.placements)
 
     def _unwanted_neighbours(self, name: str, nodeid: NodeId) -> tuple[str, ...]:
         related = self._partners.get(name, ())
@@ -556,7 +415,7 @@ class View:
     def awaits_check(self, name: str) -> bool:
         """Return whether the service has no owner only because its followed check passes on no eligible node."""
         placement = self.placement(name)
-        if self.held(name) or placement.eligibility.candidates or self._read_only or not self.ring.quorate:
+        if self.held(name) or placement.eligibility.candidates or self.read_only or not self.ring.quorate:
             return False
         reports = placement.sightings.fitness
         is_undecided = any(map(placement.eligibility.is_undecided, self.members))
@@ -574,16 +433,16 @@ class View:
         held = self.held(name)
         # The row of such a standby follows from its report alone, and most of them report the same.
         standbys = self.members.intersection(placement.eligibility.candidates).difference(
-            self._absent_stores, placement.sightings.strays
+            self.absent_stores, placement.sightings.strays
         )
         if held is not None:
-            standbys.discard(held.owner.nodeid)
+            standbys -= {held.owner.nodeid, *self._failing_disks(name)}
         model: NodeFitness | None = None
         model_report: Fitness | None = None
-        for nodeid in sorted(self._labels):
+        for nodeid in sorted(self.labels):
             report = placement.sightings.fitness[nodeid] if nodeid in standbys else None
             if model is not None and (report is model_report or report == model_report):
-                yield replace(model, nodeid=nodeid, name=self._node_name(nodeid))
+                yield replace(model, nodeid=nodeid, name=self.node_name(nodeid))
                 continue
             row = self._examine_node(name, definition, nodeid)
             # A failure comes with the node's own log.
@@ -595,19 +454,19 @@ class View:
     def _examine_node(self, name: str, definition: Definition, nodeid: NodeId) -> NodeFitness:
         placement = self.placement(name)
         found = self.held(name)
-        problem, report = placement.eligibility.obstacle(nodeid), placement.sightings.fitness.get(nodeid) or Fitness("")
-        seen = self._observation(placement, nodeid)
+        report = placement.sightings.fitness.get(nodeid) or Fitness("")
+        seen = self.observation(placement, nodeid)
         is_owner = found is not None and found.owner.nodeid == nodeid
-        has_copy = nodeid in placement.sightings.strays and not (is_owner or report.unobserved)
-        if placement.eligibility.lacks_runner(nodeid):
-            problem = TOO_OLD if nodeid in self.too_old & self.members else seen.obstacle
-        elif has_copy:
-            problem = problem or f"it has a copy of the service: {seen.evidence}"
-        elif not is_owner:
-            problem = problem or seen.obstacle
+        has_copy = not is_owner and self.has_copy(placement, nodeid)
+        if is_owner and not placement.eligibility.lacks_runner(nodeid):
+            problem = placement.eligibility.obstacle(nodeid)
+        else:
+            problem = self.why_unready(placement, nodeid)
+        if not problem and nodeid in self._failing_disks(name):
+            problem = _DISK_FAILS
         cause = placement.eligibility.cause(nodeid)
         # A copy is named before a forecast, and so is a node that cannot report.
-        if cause and cause.effect is not Effect.BARS and (is_owner or has_copy or nodeid in self._absent_stores):
+        if cause and cause.effect is not Effect.BARS and (is_owner or has_copy or nodeid in self.absent_stores):
             cause = None
         conditions = shown_conditions(map(self._with_safe_advice, report.conditions), definition.acknowledged, cause)
         warnings = tuple(ServiceWarning(one.id, one.text, one.acknowledged) for one in conditions if one.is_warning)
@@ -648,7 +507,7 @@ class View:
         else:
             last = "this node's possibly outdated records show the service as not assigned to any node"
         if self.ring.quorate:
-            return f"services cannot start or move while the shared files are read-only ({self._read_only}); {last}"
+            return f"services cannot start or move while the shared files are read-only ({self.read_only}); {last}"
         if found is not None and found.terms.mode == FROZEN:
             return f"this node has no quorum, but maintenance mode leaves services where they are; {last}"
         return f"this node has no quorum, and services run only where there is quorum; {last}"
@@ -694,7 +553,7 @@ class View:
         reason = in_retrospect(found.reason)
         owner, placement = self.label(found.owner.nodeid), self.placement(name)
         # A signal says only that a write is late, which is normal on a slow host.
-        cannot_write = found.owner.nodeid in self._absent_stores
+        cannot_write = found.owner.nodeid in self.absent_stores
         if placement.standing.released:
             obstacle = ", but cannot write the shared files" if cannot_write else ""
             return State.WAITING, f"{owner} has stopped the service and given it up{obstacle}"
@@ -755,7 +614,7 @@ class View:
             elif found.may_return:
                 cause = RETURNING
             elif found.power_fenced:
-                cause = self._why_unfenceable(name, found.owner.nodeid) or f"nothing has confirmed that {owner} is off"
+                cause = self.why_unfenceable(name, found.owner.nodeid) or f"nothing has confirmed that {owner} is off"
             elif found.escapes:
                 cause = ESCAPING
             elif found.unfenced_disk:
@@ -774,18 +633,6 @@ class View:
             State.WAITING,
             f"{gone}; the other nodes wait {found.terms.takeover_s:.1f} s for the service to stop on {owner}",
         )
-
-
-def about_unfenced(name: str, definition: Definition) -> str:
-    """Say why a service with an unfenced disk is not taken over, and how to change that."""
-    devices = "`totemctl fence set` for each node"
-    if definition.fencing == Fencing.NONE:
-        devices += f" and `totemctl service set {name} --fencing auto`"
-    return (
-        f"{UNFENCED_CAUSE}. Run `totemctl service set {name} --watchdog SECONDS`, or {devices}. "
-        "Or accept that two nodes write to the disk if an unmount hangs: "
-        f"`totemctl service acknowledge {name} {UNFENCED_DISK}`"
-    )
 
 
 def _shown_observation(seen: Observation) -> NodeObservation:

@@ -10,9 +10,10 @@ from urllib.parse import quote, urlencode
 
 from totemd.admin import catalogue
 from totemd.admin.operation import Declaration, Operation
-from totemd.client.records import Node, Status
+from totemd.client.records import Node
 from totemd.diagnosis.finding import Remedy
 from totemd.diagnosis.names import counted
+from totemd.ha.forecast.results import QuorumForecast
 from totemd.record import record, replace
 from totemd.web.agent import arguments_for as arguments_for  # Its released import path.
 from totemd.web.agent_operations import OPERATIONS
@@ -123,13 +124,11 @@ def local_commands() -> list[Declaration]:
     return sorted(found, key=lambda each: not each.risk)
 
 
-def quorum_effect(node: Node, status: Status) -> str:
-    """Return a sentence that says whether the cluster would keep quorum without `node`; "" if that does not apply."""
-    if status.provider is None or not status.quorate or node.state != "member":
+def quorum_effect(quorum: QuorumForecast | None) -> str:
+    """Return a sentence that says whether the cluster would keep quorum without a node; "" if that does not apply."""
+    if quorum is None:
         return ""
-    left, needed = status.votes.total - node.votes, status.votes.quorum
-    if left and status.witness and status.witness.state == "ready":
+    if quorum.by_witness:
         return "Without this node, the witness votes for the other one, so quorum is kept."
-    if left < needed:
-        return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so QUORUM IS LOST."
-    return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so quorum is kept."
+    result = "quorum is kept" if quorum.kept else "QUORUM IS LOST"
+    return f"Without this node, the cluster has {counted(quorum.votes, 'vote')} and needs {quorum.needed}, so {result}."

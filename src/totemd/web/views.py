@@ -24,8 +24,10 @@ from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
 from totemd.diagnosis.hindsight import revisions
 from totemd.diagnosis.names import names_of
+from totemd.ha.forecast.results import Forecast, QuorumForecast
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.presentation.findings import check_reports
+from totemd.presentation.forecast import service_lines
 from totemd.presentation.status import LOSS_PERCENT, change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.web.callers import ANONYMOUS, Caller, daemon_as
 from totemd.web.charts import draw_charts
@@ -142,7 +144,11 @@ class Views:
         if node is None:
             return message_page("There is no such node.")
         about = [event for event in reversed(seen.events) if node.nodeid in (event.node, *event.nodes)]
+        quorum, forecast = (None, None) if problem else _after_failure(seen, node)
         return "node.html", {
+            "quorum": quorum,
+            "forecast": forecast,
+            "fates": service_lines(forecast) if forecast else (),
             "problem": problem,
             "names": names_of(seen.nodes),
             "row": node_row(node, seen, self._source.starts),
@@ -222,6 +228,17 @@ class Views:
             "lossy_percent": LOSS_PERCENT,
             "slow_ms": SLOW_MS,
         }
+
+
+def _after_failure(seen: ClusterSnapshot, node: Node) -> tuple[QuorumForecast | None, Forecast | None]:
+    """Return what follows from a member's failure. A cluster without services has only the part about quorum."""
+    measured = seen.measured
+    if measured is None or seen.status.provider is None or not seen.status.quorate or node.state != "member":
+        return None, None
+    if measured.view is None:
+        return measured.voters.quorum_without([node.nodeid]), None
+    forecast = measured.view.forecast(node.nodeid)
+    return forecast.quorum, forecast
 
 
 def _gauges(seen: ClusterSnapshot) -> dict[int, list[Gauge]]:

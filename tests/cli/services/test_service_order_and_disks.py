@@ -6,8 +6,8 @@ from totemd.client import open_files
 from totemd.documents import decode, encode
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ha.forecast.takeover import UNFENCED_CAUSE, about_unfenced
 from totemd.ha.settings import BLANK
-from totemd.ha.status import UNFENCED_CAUSE, about_unfenced
 from totemd.ownership.rules import OwnerRecord
 from totemd_lab.loopback import retry_until
 

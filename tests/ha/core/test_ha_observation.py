@@ -9,6 +9,7 @@ import pytest
 from test_ha_decisions import RunnerWorld, running
 
 from totemd.client.errors import Refused
+from totemd.client.records import Votes
 from totemd.diagnosis.health import service_checks
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.requests import successor
@@ -42,7 +43,7 @@ MISSING = Caveat("missing:/bin/a", "/bin/a is missing")
 
 def view(cluster):
     nodes = [SimpleNamespace(nodeid=nodeid, name=f"n{nodeid}", votes=1) for nodeid in cluster.nodes]
-    ring = MagicMock(members=nodes, quorum_overlap="", witness=None, votes=SimpleNamespace(quorum=2), nodeid=1)
+    ring = MagicMock(members=nodes, quorum_overlap="", witness=None, votes=Votes(3, 3, 3, 2), nodeid=1)
     replicas = [Replica(node.nodeid, node.has_store) for node in cluster.nodes.values()]
     return View(cluster.snapshot, ring, nodes, cluster.present, "", replicas, entries=cluster.entries)
 

@@ -16,8 +16,9 @@ from totemd.ha.core.model.definitions import Definition, Policy, Resources
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.reports import Exposure, Fitness, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.placing.layout import Destination
 from totemd.ha.core.placing.placement import Placement
-from totemd.ha.core.placing.plan import Destination, MemoryShortage, destinations, plan, shortages
+from totemd.ha.core.placing.plan import destinations, plan
 from totemd.ha.core.placing.turns import PATIENCE_S, RETURN_MAX_S, RETURN_S, STALLED_PATIENCE_S, ColdStart, Turns
 from totemd.ha.core.ports import Purpose
 from totemd.ownership.rules import Contender, LeaseState, OwnerRecord, Terms
@@ -118,16 +119,6 @@ def test_a_question_about_a_move_changes_nothing():
     answers = [destinations(placements, ["a"], target).get("a") for target in range(5)]
     assert answers == [Destination(3, True), None, Destination(2, False), Destination(3, True), Destination(4, None)]
     assert repr(vars(placements["a"])) == before
-
-
-def test_memory_that_is_free_in_pieces_or_on_a_banned_node_does_not_cover_a_loss():
-    site = Site(8, 8, 8, 64)
-    for name, size, nodeid in (("a", 5, 1), ("b", 4, 2), ("c", 4, 3)):
-        site.add(name, size, on=nodeid)
-    site.add("stopped", 100, started=False)
-    assert shortages(site.placements()) == []
-    site.snapshot.policy = Policy(drained=(4,))
-    assert shortages(site.placements()) == [MemoryShortage(1, ("a",), 1)]
 
 
 @pytest.mark.parametrize("count", [128, *slow(1000)])

@@ -21,7 +21,8 @@ from totemd.ha.core.placing.risks import risks_on
 from totemd.ha.core.ports import Power
 from totemd.ha.core.power.fence_devices import SAYS_OFF
 from totemd.ha.fencing.agent import SEPARATOR, Agent, agents_in, stored_agents
-from totemd.ha.status import DeviceStatus, View, about_unfenced
+from totemd.ha.forecast.takeover import about_unfenced
+from totemd.ha.status import DeviceStatus, View
 from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.naming import in_ranges

@@ -4,6 +4,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from shlex import quote
+from typing import Final
 
 from totemd.admin import services
 from totemd.admin.operation import Operation
@@ -12,15 +13,19 @@ from totemd.cli.services.parsers import TIMEOUT_S
 from totemd.cli.services.showing import open_session
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import warning_lines
+from totemd.ha.forecast.results import Event
 from totemd.ha.status import ServiceStatus, by_text
 from totemd.naming import NAMES_MAX
 from totemd.ownership.states import State
+from totemd.presentation.forecast import forecast_lines
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.operations import call
 from totemd.record import replace
+
+_DRY_RUN: Final = "Dry run: nothing was changed."
 
 
 def change(arguments: Namespace) -> int:
@@ -37,7 +42,31 @@ def move(arguments: Namespace) -> int:
 
 def drain(arguments: Namespace) -> int:
     """Run `totemctl node drain`."""
+    if arguments.as_failure:
+        return _forecast_failure(arguments)
     return _move(arguments, services.drain_node, services.undrain_node, f"node drain {quote(arguments.node)}")
+
+
+def _forecast_failure(arguments: Namespace) -> int:
+    if not arguments.dry_run:
+        raise WrongUsage("--as-failure needs --dry-run")
+    if arguments.live or arguments.save or arguments.cancel:
+        raise WrongUsage("--as-failure cannot be combined with --live, --save or --cancel")
+    with open_session(arguments) as session:
+        view = session.services.view()
+        forecast = services.forecast_in(view, arguments.node, Event.FAILURE)
+    affected = tuple(row.name for row in forecast.services)
+    done = ServiceChange(False, services.bounded_overview(view, affected), affected=affected, forecast=forecast)
+    lines = [f"If {forecast.name} fails now:", *(f"  {line}" for line in forecast_lines(forecast)), _DRY_RUN]
+    return print_change(arguments, done, "\n".join(lines))
+
+
+def rebalance(arguments: Namespace) -> int:
+    """Run `totemctl service rebalance`."""
+    if arguments.dry_run:
+        return _rehearse(arguments, services.rebalance_services)
+    with report_interrupt(arguments, lambda: "the moves that were requested go on"):
+        return _run(arguments, services.rebalance_services)
 
 
 def _move(
@@ -48,13 +77,17 @@ def _move(
             raise WrongUsage("--cancel cannot be combined with --live, --save or --dry-run")
         return _run(arguments, cancel)
     if arguments.dry_run:
-        with open_session(arguments) as session:
-            done = call(begin, session, arguments)
-        lines = [planned.text for planned in done.plan] or ["No move would begin."]
-        return print_change(arguments, done, "\n".join([*lines, "Dry run: nothing was changed."]))
+        return _rehearse(arguments, begin)
     hint = f"a move that was requested goes on. To cancel a live migration: totemctl {command} --cancel"
     with report_interrupt(arguments, lambda: hint):
         return _run(arguments, begin)
+
+
+def _rehearse(arguments: Namespace, operation: Operation[..., ServiceChange]) -> int:
+    with open_session(arguments) as session:
+        done = call(operation, session, arguments)
+    lines = [planned.text for planned in done.plan] or ["No move would begin."]
+    return print_change(arguments, done, "\n".join([*lines, _DRY_RUN]))
 
 
 def maintenance(arguments: Namespace) -> int:
@@ -143,6 +176,7 @@ def print_change(arguments: Namespace, done: ServiceChange, text: str = "") -> i
         "warnings": done.warnings,
         "plan": done.plan,
         "outcomes": done.outcomes,
+        "forecast": done.forecast,
     }
     print_result(arguments, text or state, **jsonable(overview), **facts)
     return EXIT_OK

@@ -20,6 +20,17 @@ _MOVE_HELP: Final = """\
 With --json, `plan` is [{name, nodeid, method, reason, text}]. The method is live, saved, shutdown or unknown for a
 virtual machine, and otherwise restart. Each service's `migration` has the result, and `outcomes` has it in words."""
 
+_FORECAST_HELP: Final = """\
+`forecast` says what the drain or the failure brings about:
+  quorum    {kept, votes, needed, by_witness, text}
+  files     {writable, working, replicas, failing_disks, text}
+  services  [{name, source, outcome, nodeid, fits, lack, reason, text}], without
+            those that stay as they are. The outcome is moves, last_resort,
+            follows_check, down, stays or unknown
+  memory    [{nodeid, needed_mib, capacity_mib, missing_mib, text}], the nodes
+            that lack memory afterwards
+With --as-failure, the exit status is 0 whatever the forecast says."""
+
 _JSON_HELP: Final = """\
 With --json, the output has these keys:
   maintenance  whether maintenance mode is on
@@ -28,6 +39,8 @@ With --json, the output has these keys:
   fence_devices  [{nodeid, name, agent, timeout_s, tested, problem}]
   memory_shortages
                  [{nodeid, services, missing_mib}], if that node were lost
+  overcommitted  [{nodeid, needed_mib, capacity_mib, missing_mib, text,
+                   relief: [{name, nodeid}]}], the nodes that lack memory now
   services     a list with one object per service
 
 Each service has these keys:
@@ -37,6 +50,7 @@ Each service has these keys:
   token             the owner's fencing token
   no_takeover       why automatic failover is impossible now, or ""
   lack              a keyword for that, such as votes, replicas or node
+  failing_disks     the nodes whose replica's disk is the cause of that
   shares_node_with  the services on its node that it should be apart from
   waits_for         the services that must run before it can start
   has_guests        whether it has a virtual machine
@@ -189,7 +203,18 @@ example:
         "Stop a service on its node, and start it on another. A virtual machine moves live if it can, and is otherwise "
         "saved and resumed. The service is not pinned to the new node, so it can still fail over to any allowed node.",
         "service move web ling",
+        moves=True,
         cancel="end the live move that is under way, so that the virtual machine stays",
+    )
+    _add_change_command(
+        commands,
+        "rebalance",
+        "spread the services over the nodes again",
+        "Move services off nodes that lack memory, apart from each other and to their preferred nodes as their "
+        "settings say, and then until the nodes have about as many services each. A service moves only if that "
+        "improves one of these, and only to a node that is ready and has room. Each one that moves is interrupted.",
+        "service rebalance --dry-run",
+        moves=True,
     )
     remove = _add_change_command(
         commands,
@@ -261,13 +286,21 @@ def add_cluster_commands(commands: Commands) -> None:
         "its replica of the shared files. The command is refused if a service on the node cannot run anywhere else. "
         "Virtual machines move live if they can, two at a time. Repeat the command to retry a move that was given up.",
         "node drain hake",
+        moves=True,
         cancel="end the drain and its live moves, like `totemctl node undrain`",
+        more_help=_FORECAST_HELP,
+    )
+    drain.add_argument(
+        "--as-failure",
+        action="store_true",
+        help="with --dry-run: say what happens to quorum, the shared files and the services if the node fails now",
     )
     undrain = _add_change_command(
         commands,
         "undrain",
         "let a drained node run services again",
-        "Let a drained node run highly available services again. Only --failback and --apart-from move services there.",
+        "Let a drained node run highly available services again. Only --failback and --apart-from move services there "
+        "by themselves; `totemctl service rebalance` spreads the others.",
         "node undrain hake",
     )
     for parser in (drain, undrain):
@@ -319,22 +352,23 @@ def _add_change_command(
     *,
     must_wait: bool = False,
     handler: str = "",
+    moves: bool = False,
     cancel: str = "",
+    more_help: str = "",
 ) -> ArgumentParser:
     """Add a subcommand that changes highly available services, with the common options such as --timeout.
 
-    If `must_wait` is true, the subcommand has no --no-wait option. One that moves services has `cancel`, the help of
-    that option.
+    If `must_wait` is true, the subcommand has no --no-wait option. `cancel` is the help of that option, if it has it.
     """
-    results = f"{_CHANGE_HELP}\n\n{_MOVE_HELP}" if cancel else _CHANGE_HELP
-    epilog = f"{results}\n\nexample:\n  totemctl {example}"
+    parts = [_CHANGE_HELP, _MOVE_HELP if moves else "", more_help, f"example:\n  totemctl {example}"]
+    epilog = "\n\n".join(filter(None, parts))
     operation = _OPERATIONS.get(name)
     handler = handler or f"changing:{'change' if operation else name}"
     parser = commands.add(name, f"cli.services.{handler}", brief, text, epilog)
     parser.set_defaults(no_wait=False, operation=operation)
     if not must_wait:
         parser.add_argument("--no-wait", action="store_true", help="submit the request without waiting for the result")
-    default = "5m, or for as long as a live move progresses" if cancel else "5m"
+    default = "5m, or for as long as a live move progresses" if moves else "5m"
     parser.add_argument(
         "--timeout",
         metavar="TIME",
@@ -342,7 +376,7 @@ def _add_change_command(
         default=TIMEOUT_S,
         help=f"how long to wait for the result (default: {default})",
     )
-    if cancel:
+    if moves:
         manner = parser.add_mutually_exclusive_group()
         manner.add_argument("--live", action="store_true", help="refuse if a virtual machine cannot move live")
         manner.add_argument(
@@ -351,6 +385,7 @@ def _add_change_command(
             help="do not move live: save and resume a virtual machine, or reboot one that cannot be saved",
         )
         parser.add_argument("--dry-run", action="store_true", help="only say how each service would move, and why")
+    if cancel:
         parser.add_argument("--cancel", action="store_true", help=cancel)
     add_files_socket(parser)
     return parser

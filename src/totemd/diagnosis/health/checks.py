@@ -6,7 +6,7 @@ from totemd.diagnosis.causes import with_ruled_out
 from totemd.diagnosis.detector_messages import forming_text
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.model import Measured
-from totemd.diagnosis.witness import members_witness_fault, spare_votes, standby_note
+from totemd.diagnosis.witness import members_witness_fault, standby_note
 from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
@@ -43,19 +43,23 @@ def quorum_margin(state: Measured) -> Finding:
         return not_applicable("there is no quorum")
     if status.witness is not None and status.witness.state == "observer":
         return not_applicable(status.witness.message)
+    voters = state.voters
     fault = members_witness_fault(status, state.host_facts)
-    spare, note = (0, "") if fault else (spare_votes(status), standby_note(status))
+    note = "" if fault else standby_note(status)
     vote_summary = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed{note}"
-    essential = tuple(member.nodeid for member in status.members if member.votes > spare)
-    if not essential:
-        if at_risk := _needed_without_disk(state, spare):
-            return found("quorum_margin.disk", at_risk)
+    members = [member.nodeid for member in status.members]
+    if all(voters.quorum_without([nodeid]).kept for nodeid in members):
+        failing = _without_disk(state)
+        if failing and not all(voters.quorum_without({nodeid, *failing}).kept for nodeid in members):
+            return found("quorum_margin.disk", failing)
         return passed(f"quorum would survive the failure of any one node: {vote_summary}")
     if status.witness is not None and (holder := status.witness.holder) is not None:
-        if len(essential) == 1:
+        behind = tuple(member.nodeid for member in status.members if member.votes and member.nodeid != holder)
+        if not behind:
             return found("quorum_margin.witness", holder=holder)
-        behind = tuple(nodeid for nodeid in essential if nodeid != holder)
         return found("quorum_margin.behind", holder=holder, behind=behind, involves=() if fault else behind)
+    if not fault and any(host.witness and host.witness.state == "connecting" for host in state.host_facts.values()):
+        return unknown("a node that has just started has yet to reach the witness")
     if votes.total >= votes.expected:
         return not_applicable(
             f"even with all votes present, the failure of one node can cause loss of quorum: {vote_summary}",
@@ -63,13 +67,10 @@ def quorum_margin(state: Measured) -> Finding:
     return found("quorum_margin", summary=vote_summary)
 
 
-def _needed_without_disk(state: Measured, spare: int) -> tuple[NodeId, ...]:
-    """Return the members that cannot write, if quorum needs their votes once another member has failed."""
+def _without_disk(state: Measured) -> tuple[NodeId, ...]:
+    """Return the members whose daemon cannot write, and so may have to leave."""
     hosts = state.host_facts.items()
-    failing = tuple(nodeid for nodeid, host in hosts if any(fault.kind in _CANNOT_WRITE for fault in host.faults))
-    at_risk = sum(member.votes for member in state.status.members if member.nodeid in failing)
-    largest = max((member.votes for member in state.status.members if member.nodeid not in failing), default=0)
-    return failing if at_risk + largest > spare else ()
+    return tuple(nodeid for nodeid, host in hosts if any(fault.kind in _CANNOT_WRITE for fault in host.faults))
 
 
 def quorum_device(state: Measured) -> Finding | list[Finding]:

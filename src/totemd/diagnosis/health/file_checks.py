@@ -6,17 +6,17 @@ from typing import Final, TypeVar
 from totemd.client.records import sees_peer
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, Outcome, found, not_applicable, passed, unknown
-from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
+from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.older import unwritable_database
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
+from totemd.files.core.survey_results import StoreReport
 from totemd.ids import NodeId
 from totemd.naming import listed, say
 
 T = TypeVar("T")
 
 SLOW_WRITE_S: Final = 1.0
-HUNG_WRITE_S: Final = 5.0
 DISK_LOW_BYTES: Final = 16 * 2**20
 FULL: Final = 0.8
 """The fraction of the limit on bytes or on entries above which the shared files count as nearly full."""
@@ -144,16 +144,6 @@ def disks(store: StoreStatus) -> list[Finding]:
         else "no disk problem is reported; there were no recent writes to measure"
     )
     return [*filter(None, map(_disk_fault, store.reports))] or [_passed_if_all_reported(store, text)]
-
-
-def with_failing_disks(store: StoreStatus) -> tuple[NodeId, ...]:
-    """Return the nodes whose replica could not store the next change."""
-    return _ids(each for each in store.reports if _cannot_write(each))
-
-
-def _cannot_write(report: StoreReport) -> bool:
-    is_hung = (report.disk_write_s or 0.0) >= HUNG_WRITE_S
-    return bool(report.disk_error or report.disk_fault) or report.disk_free_bytes == 0 or is_hung
 
 
 def _disk_fault(report: StoreReport) -> Finding | None:

@@ -14,7 +14,8 @@ from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.host_reports import current_hosts
-from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults, Validity
+from totemd.diagnosis.health.model import Measured, StoreStatus, Validity
+from totemd.files.core.survey_results import SurveyResults
 from totemd.firewall.status import UNUSED, Shared, read_shared
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model.paths import ROOT
@@ -88,7 +89,7 @@ def measure(
     services = view.overview() if view else None
     state = Measured(now, status, nodes, events, delivery, reply, store, commit, services, failure, hosts, *firewall)
     if view is not None:
-        state = replace(state, service_files=view.snapshot)
+        state = replace(state, service_files=view.snapshot, view=view)
     if store and store.entries:
         state = _with_authority(state, store_socket, timeout_s)
     # A server that has missed writes to its disk has also missed their record, and cannot report while it is alone.

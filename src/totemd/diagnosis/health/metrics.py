@@ -8,8 +8,9 @@ from totemd.client.metrics import Metric
 from totemd.client.prometheus import Sample
 from totemd.client.records import HostFacts, Vitals, WitnessStatus
 from totemd.diagnosis.finding import Finding, Outcome
-from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
+from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, evaluate, verdict
+from totemd.files.core.survey_results import StoreReport
 from totemd.ha.status import Overview
 from totemd.ownership.states import State
 from totemd.record import record

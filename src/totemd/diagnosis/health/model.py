@@ -2,13 +2,14 @@
 
 from typing import TYPE_CHECKING, Final
 
-from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
+from totemd.client.records import HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
+from totemd.files.core.survey_results import StoreReport, SurveyResults
 from totemd.firewall.status import UNUSED, Shared
 from totemd.ha.core.model.snapshot import Snapshot
-from totemd.ha.status import Overview
+from totemd.ha.forecast.voters import Voters
+from totemd.ha.status import Overview, View
 from totemd.ids import NodeId
-from totemd.measures import Flood, Mount
 from totemd.record import record
 
 if TYPE_CHECKING:
@@ -16,9 +17,6 @@ if TYPE_CHECKING:
 
 RECENT_S: Final = 10.0
 """A report on a host that is this young counts even though a newer one is due."""
-
-UNRESPONSIVE_S: Final = 2.5
-"""Timeout for a status request to totemd-files on all nodes. It applies to delivery, and to each reply."""
 
 
 @record
@@ -29,55 +27,6 @@ class ReplicaStatus:
     here: bool
     damaged: bool = False
     name: str = ""
-
-
-@record
-class StoreReport:
-    """One node's report on its replica of the shared files and its disk. Values that it did not report are None."""
-
-    nodeid: NodeId
-    silent_s: float | None = None
-    """Seconds for which that node's totemd-files has left a status request unanswered; None if it has replied."""
-    stored: int | None = None
-    behind: bool = False
-    disk_error: str = ""
-    disk_write_s: float | None = None
-    disk_free_bytes: int | None = None
-    disk_fault: str = ""
-    directory: str = ""
-    slow_writes_s: float = 0.0
-    mounts: tuple[Mount, ...] = ()
-    connections: ConnectionUsage | None = None
-    flood: Flood | None = None
-
-    @property
-    def is_unresponsive(self) -> bool:
-        """Whether totemd-files on that node has left a status request unanswered for UNRESPONSIVE_S seconds."""
-        return (self.silent_s or 0.0) >= UNRESPONSIVE_S
-
-
-@record
-class SurveyResults:
-    """The answers to a status request (`files_survey`) that was multicast to totemd-files on all nodes."""
-
-    stores: tuple[StoreReport, ...]
-    undelivered_s: float | None = None
-    """Seconds for which this node's health report has been waiting for delivery by the ring, or None."""
-
-    @property
-    def is_stalled(self) -> bool:
-        """Whether the ring has failed to deliver a multicast from totemd-files within UNRESPONSIVE_S seconds.
-
-        The multicast in question asks all replicas for their status.
-        """
-        return (self.undelivered_s or 0.0) >= UNRESPONSIVE_S
-
-    @property
-    def is_final(self) -> bool:
-        """Whether totemd-files on every node has either answered the status request or timed out."""
-        if self.undelivered_s is not None:
-            return self.is_stalled
-        return all(each.silent_s is None or each.is_unresponsive for each in self.stores)
 
 
 @record
@@ -179,9 +128,17 @@ class Measured:
     authority_error: str = ""
     service_files: Snapshot | None = None
     """The parsed files behind `services`, for the next measurement to reuse."""
+    view: View | None = None
+    """What `services` was derived from. It has the forecast for each node."""
 
     @property
     def host_facts(self) -> dict[NodeId, HostFacts]:
         """The reports that are current or recent, by node."""
         recent = (each for each in self.hosts or () if each.silent_s is None or (each.age_s or 0.0) < RECENT_S)
         return {each.nodeid: each.host for each in recent if each.host}
+
+    @property
+    def voters(self) -> Voters:
+        """The part of the forecast that needs no shared files: whether quorum is kept."""
+        views = {nodeid: host.witness for nodeid, host in self.host_facts.items() if host.witness}
+        return Voters(self.status, views)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
-from totemd.diagnosis.health.file_checks import with_failing_disks, without_store
+from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.older import unreachable_ports
 from totemd.ha.admin.requests import summary
@@ -33,6 +33,7 @@ from totemd.ha.core.model.warning_kinds import (
     UNREACHABLE,
     UNSTARTABLE,
 )
+from totemd.ha.forecast.results import Overcommitment
 from totemd.ha.status import NodeCondition, NodeFitness, Overview, ServiceStatus, marked_texts
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -215,6 +216,7 @@ def failover(overview: Overview) -> list[Finding]:
     risks = [found("service_failover.invalid", path=path, error=error) for path, error in overview.invalid.items()]
     broken = (one for one in overview.fence_devices if one.problem)
     risks += [found("service_failover.fence_device", (one.nodeid,), text=one.problem, id=one.nodeid) for one in broken]
+    risks += map(_overcommitted, overview.overcommitted)
     if overview.maintenance:
         return [*risks, found("service_failover.maintenance")]
     stopped = {service.name for service in overview.services if service.state == State.STOPPED}
@@ -225,6 +227,25 @@ def failover(overview: Overview) -> list[Finding]:
     ]
     risks += _memory(overview)
     return risks or [passed("nothing prevents the failover of a running service")]
+
+
+def _overcommitted(short: Overcommitment) -> Finding:
+    """Name a node that lacks memory now, and the cure."""
+    if not short.relief:
+        cure = found("step.add_memory")
+    elif len(short.relief) == 1:
+        cure = found("step.relieve", service=short.relief[0].name, to=short.relief[0].nodeid)
+    else:
+        names = [move.name for move in short.relief]
+        cure = found("step.rebalance", what=", ".join(names[:NAMED_MAX]) + _and_more(len(names)))
+    return found(
+        "service_failover.overcommitted",
+        (short.nodeid,),
+        missing=format_mib(short.missing_mib),
+        needed=format_mib(short.needed_mib),
+        capacity=format_mib(short.capacity_mib),
+        cure=cure,
+    )
 
 
 def _memory(overview: Overview) -> Iterator[Finding]:
@@ -240,27 +261,10 @@ def _memory(overview: Overview) -> Iterator[Finding]:
 
 
 def failover_and_disks(state: Measured) -> list[Finding]:
-    """Check `failover`, and add what no runner reports: this host's outdated disks, and replicas that cannot write."""
+    """Check `failover`, and add what no runner reports: this host's outdated disks."""
     results = of_services(failover)(state)
-    outdated = [found("service_failover.outdated", (state.status.nodeid,), what=disk) for disk in state.outdated_disks]
-    faults = [*outdated, *_without_writes(state)]
+    faults = [found("service_failover.outdated", (state.status.nodeid,), what=disk) for disk in state.outdated_disks]
     return faults + [result for result in results if result.failed or not faults]
-
-
-def _without_writes(state: Measured) -> Iterator[Finding]:
-    """Yield the running services whose next owner could not record its claim in the shared files."""
-    store = state.store
-    if store is None or state.services is None or not (failing := with_failing_disks(store)):
-        return
-    for service in state.services.services:
-        if service.state != State.RUNNING or service.no_takeover:
-            continue
-        able = [copy for copy in store.copies if copy.here and copy.nodeid not in (*failing, service.nodeid)]
-        # With a witness, one replica is enough.
-        suffices = bool(able) if store.witness == "ready" else 2 * len(able) > len(store.copies)
-        culprits = tuple(nodeid for nodeid in failing if nodeid != service.nodeid)
-        if culprits and not suffices:
-            yield replace(found("service_failover.disks", culprits), service=service.name)
 
 
 def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) -> Iterator[Finding]:
@@ -277,7 +281,7 @@ def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) ->
     yield from (found("service_failover.needs", needed=name) for name in stopped)
     allow = service.definition.allow
     allowed = [node for node in service.nodes if not allow or node.nodeid in allow]
-    usable = [node for node in allowed if node.nodeid not in overview.drained]
+    usable = [node for node in allowed if node.nodeid not in (*overview.drained, *service.failing_disks)]
     unfit = [node for node in usable if node.problem and not (node.check_fails or node.has_copy or _is_explained(node))]
     for problem in dict.fromkeys(node.problem for node in unfit):
         same = [node for node in usable if node.problem == problem]
@@ -291,7 +295,9 @@ def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) ->
     if warnings := marked_texts((node, _other_warnings(node)) for node in usable if node.conditions):
         yield found("service_failover.warning", warnings=warnings)
     # A service that is confined to one node is not meant to fail over.
-    if service.no_takeover and len(allow or allowed) > 1 and not (stopped and service.lack == "service"):
+    if service.failing_disks:
+        yield found("service_failover.disks", service.failing_disks)
+    elif service.no_takeover and len(allow or allowed) > 1 and not (stopped and service.lack == "service"):
         code = "service_failover.removed" if len(allowed) == 1 else _NO_TAKEOVER.get(service.lack)
         standbys = tuple(node.nodeid for node in usable if node.nodeid != service.nodeid)
         involves = (standbys or (service.nodeid,)) if service.lack == "node" else ()

@@ -282,6 +282,21 @@ RULES: Final = {
         "the loss of {nodes}{others} would leave {missing} too little memory for {what}",
         "add memory or a node, stop services, or reduce the memory of services and guests",
     ),
+    "service_failover.overcommitted": Rule(
+        "{nodes} lacks {missing} of memory now: its services need {needed}, and it has {capacity} for them",
+        "make room on that node{cure:also}",
+    ),
+    "step.relieve": Rule(
+        "", "run `{command}`, which moves {service} to {to:node}", "totemctl service move {service} {to}"
+    ),
+    "step.rebalance": Rule(
+        "", "run `{command}`, which moves {what} off that node", "totemctl service rebalance", "rebalance_services"
+    ),
+    "step.add_memory": Rule(
+        "",
+        "stop a service or add memory, as no other node can take enough of them; or undrain or add a node, "
+        "and run `totemctl service rebalance`",
+    ),
     "service_failover.disks": Rule(
         "service {service} could not fail over: without its node, too few replicas of the shared files could "
         "write, because the disk of {nodes} fails",

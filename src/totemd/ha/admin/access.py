@@ -13,24 +13,27 @@ from totemd.client.errors import Refused
 from totemd.client.files import FileEntry
 from totemd.client.records import WitnessStatus
 from totemd.documents import encode
+from totemd.files.core.survey_results import UNRESPONSIVE_S, StoreReport, SurveyResults
 from totemd.files.trust import root_only
 from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, LOGS, NODES, OWNERS, POLICY, ROOT
 from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import (
     EXPOSED,
     View,
 )
-from totemd.ha.survival import Replica
 from totemd.ids import NodeId
 from totemd.limits import FILES_STEPS_MAX, MESSAGE_SIZE_MAX
 from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.runners import RUNNER_ENTRY
+from totemd.record import replace
 from totemd.releases import is_too_old
 
 PAUSE_MAX_S: Final = 2.0
 REPORTS_WAIT_S: Final = 1.0
 REPORT_VALID_S: Final = 5.0
+SURVEY_POLL_S: Final = 0.002
 CONFLICTS_S: Final = 30.0
 """How long a write is retried while it conflicts with other clients' changes."""
 
@@ -68,6 +71,7 @@ class Access:
         self._read_version: int | None = None
         """The version of the shared files that this connection has read last."""
         self._reports_due = inf
+        self._survey_due = inf
 
     def view(self) -> View:
         """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
@@ -78,10 +82,29 @@ class Access:
         ring = self.daemon.status()
         present = ring.service_runners or {}
         replicas = [decode(Replica, copy) for copy in store["copies"]]
+        if store["writable"]:
+            reports = self._store_reports()
+            replicas = [_as_reported(replica, reports.get(replica.nodeid)) for replica in replicas]
         logs = {path: data for path, (_, data) in self._contents.items() if path.startswith(f"{LOGS}/")}
         read_only = "" if store["writable"] else store["text"]
         views = self._witness_views(ring.nodeid) if ring.witness and not read_only else {}
         return View(snapshot, ring, self.daemon.nodes(), present, read_only, replicas, logs, self._entries(), views)
+
+    def _store_reports(self) -> dict[NodeId, StoreReport]:
+        """Return what the stores say about their disks, as health does. Only the first call waits for their reports."""
+        self._survey_due = min(self._survey_due, time.monotonic() + UNRESPONSIVE_S + REPORTS_WAIT_S)
+        pause_s = SURVEY_POLL_S
+        while True:
+            try:
+                survey = decode(SurveyResults, self.files.survey(routine=True))
+            except Refused:
+                # The status must work even if the store has just lost its daemon.
+                return {}
+            if survey.is_final or time.monotonic() >= self._survey_due:
+                self._survey_due = -inf
+                return {report.nodeid: report for report in survey.stores}
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, REPORTS_WAIT_S / 10)
 
     def _witness_views(self, me: NodeId) -> dict[NodeId, WitnessStatus]:
         """Return how the other members see the witness. Only the first call waits for their reports."""
@@ -209,6 +232,12 @@ class Access:
             if error.code == "access":
                 raise Refused("access", "only root may change the cluster's services") from None
             raise
+
+
+def _as_reported(replica: Replica, report: StoreReport | None) -> Replica:
+    if report is None:
+        return replica
+    return replace(replica, here=replica.here and not report.is_unresponsive, disk_fails=report.cannot_write)
 
 
 def fits_one_transaction(writes: Writes) -> bool:

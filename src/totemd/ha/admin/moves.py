@@ -10,7 +10,7 @@ from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests, why_not_live
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
-from totemd.ha.core.placing.plan import Destination
+from totemd.ha.core.placing.layout import Destination
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.ownership.migration import REVERSIBLE, Ending, Manner, Migration
@@ -148,9 +148,9 @@ def too_late(name: str) -> Refused:
 
 
 def under_way(view: View, source: NodeId) -> dict[str, Migration]:
-    """Return the live moves from a node, by service."""
+    """Return the live moves from a node, or from all if `source` is 0, by service."""
     migrations = {name: view.migration(name) for name in view.names}
-    return {name: move for name, move in migrations.items() if move.is_under_way and move.source == source}
+    return {name: move for name, move in migrations.items() if move.is_under_way and source in (0, move.source)}
 
 
 def outcomes(before: View, after: View, names: Iterable[str]) -> Iterator[str]:

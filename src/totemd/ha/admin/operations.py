@@ -1,7 +1,7 @@
 """The operations on services, and the wait for their results."""
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Final
 
@@ -9,7 +9,15 @@ from totemd.client import Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.ha.admin import moves, own_shell, storage
-from totemd.ha.admin.access import WRITES_MAX, Access, Writes, check_not_frozen, pause
+from totemd.ha.admin.access import (
+    WRITES_MAX,
+    Access,
+    Writes,
+    check_not_frozen,
+    check_writable,
+    fits_one_transaction,
+    pause,
+)
 from totemd.ha.admin.applying import submit_file
 from totemd.ha.admin.defining import Proposal, submit
 from totemd.ha.admin.file_plan import FilePlan, FileProposal
@@ -23,6 +31,7 @@ from totemd.ha.admin.requests import (
     failure,
     find_service,
     is_at_rest,
+    nowhere_to_go,
     obstacle,
     removal,
     request,
@@ -34,6 +43,9 @@ from totemd.ha.admin.requests import (
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, STRAY_COPY, UNFENCED_DISK, UNOBSERVED
+from totemd.ha.core.placing.balance import is_movable, rebalance
+from totemd.ha.core.placing.layout import Destination
+from totemd.ha.forecast.results import Event, Fate, Forecast
 from totemd.ha.settings import settings_of
 from totemd.ha.status import (
     Overview,
@@ -75,7 +87,11 @@ class Operation:
     preview: Preview | None = None
     plan: tuple[PlannedMove, ...] = ()
     source: NodeId = 0
-    """The node that services are to leave."""
+    """The node that services are to leave; 0 if there are several."""
+    forecast: Forecast | None = None
+    """What a drain was expected to bring about."""
+    warnings: tuple[str, ...] = ()
+    """What is expected to go wrong with the moves, such as a lack of memory."""
 
 
 class Admin:
@@ -304,6 +320,7 @@ class Admin:
         target = nodeid
         source = 0
         plan: list[PlannedMove] = []
+        warnings: list[str] = []
         self._wait_for_report(name, nodeid)
         answers = try_guests(self._access, self.view(), [name], nodeid).get(name, {})
 
@@ -319,6 +336,7 @@ class Admin:
             source = placement.standing.owner
             target = nodeid or successor(view, name)
             plan.clear()
+            warnings.clear()
             has_arrived = target == service.nodeid and placement.target in (0, target)
             is_requested = target == placement.target and manner is definition.manner
             if has_arrived or is_requested:
@@ -329,30 +347,46 @@ class Admin:
             check_startable(view, name)
             if destination := view.destinations([name], target).get(name):
                 plan.append(moves.forecast(view, name, destination, answers, manner))
+                if destination.fits is False:
+                    warnings.append(f"{view.label(target)} has too little memory for {name} and its other services")
             if manner is Manner.LIVE:
                 moves.check_live(plan)
             return request(view, name, definition, target, manner=manner)
 
         if dry_run:
-            return Operation(self._access.rehearse(decide), plan=tuple(plan))
-        moving = self._settle(name, decide)
+            return Operation(self._access.rehearse(decide), plan=tuple(plan), warnings=tuple(warnings))
+        version = self._access.write(decide)
+        pending = partial(_why_not_moved, name, target, version)
+        return Operation(bool(version), pending, plan=tuple(plan), source=source, warnings=tuple(warnings))
 
-        def pending(view: View) -> str:
-            text, service = moving.pending(view), view.service(name)
-            if text or service.nodeid == target:
-                return text
-            migration = view.migration(name)
-            has_stayed = migration.ending is Ending.STAYED and migration.target == target
-            advice = moves.save_advice(view, name, target)
-            if has_stayed and migration.reason in service.reason:
-                raise failure(service, advice)
-            if has_stayed:
-                raise failure(
-                    service, f"; it has not moved to {view.label(target)}, because {migration.reason}{advice}"
-                )
-            raise failure(service, f"; it is not on {obstacle(service, target)}")
+    def rebalance(self, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
+        """Move the services that would be better placed elsewhere, and no others."""
+        view = self._access.current_view()
+        check_writable(view, ())
+        if manner is Manner.LIVE:
+            require(view, LIVE_MIGRATION)
+        destinations = rebalance(view.placements, view.absent_stores)
+        answers = try_guests(self._access, view, destinations)
+        if answers:
+            # The trials may have ruled out nodes.
+            view = self._access.current_view()
+            destinations = rebalance(view.placements, view.absent_stores)
+        plan = tuple(moves.forecast(view, name, to, answers.get(name, {}), manner) for name, to in destinations.items())
+        if manner is Manner.LIVE:
+            moves.check_live(plan)
+        if dry_run:
+            changes = self._access.rehearse(partial(_requests_for_rebalance, plan, manner))
+            return Operation(changes, plan=plan)
 
-        return Operation(moving.changed, pending, plan=tuple(plan), source=source)
+        versions: dict[str, int] = {}
+        # A transaction has room for a few hundred services.
+        for _ in plan:
+            remaining = [move for move in plan if move.name not in versions]
+            if not remaining:
+                break
+            version = self._access.write(partial(_requests_for_rebalance, remaining, manner))
+            versions |= {move.name: version for move in remaining if self.written_version(move.name) == version}
+        return Operation(bool(plan), partial(_why_not_spread, plan, versions), plan=plan)
 
     def cancel_move(self, name: str) -> Operation:
         """End a live move, so that the guests run on where they are."""
@@ -424,33 +458,30 @@ class Admin:
         moved = before.owned_by(nodeid)
         plan: list[PlannedMove] = []
         answers = try_guests(self._access, before, moved)
+        forecasts: list[Forecast] = []
 
         def decide(view: View) -> Writes:
             if manner is Manner.LIVE:
                 require(view, LIVE_MIGRATION)
             moved[:] = view.owned_by(nodeid)
+            forecasts[:] = [view.forecast(nodeid, Event.DRAIN)]
             plan.clear()
             defined = sorted(view.snapshot.definitions.keys() & moved)
             requests = _requests_for_drain(view, defined, manner)
             policy = view.snapshot.policy.with_drains(view.snapshot.policy.drains() | {nodeid: manner})
             if policy == view.snapshot.policy and not requests:
                 return {}
-            destinations = view.destinations(defined)
-            for name in moved:
-                check_not_frozen(view, name)
-                if changeable(view, name).started:
-                    successor(view, name, destinations)
-                    plan.append(moves.forecast(view, name, destinations[name], answers.get(name, {}), manner))
-                if view.placement(name).standing.runs:
-                    check_startable(view, name)
+            for name, destination in _destinations_of_drain(view, forecasts[0]).items():
+                plan.append(moves.forecast(view, name, destination, answers.get(name, {}), manner))
             if manner is Manner.LIVE:
                 moves.check_live(plan)
             return {POLICY: policy, **requests}
 
-        if dry_run:
-            return Operation(self._access.rehearse(decide), plan=tuple(plan))
-        version = self._access.write(decide)
-        return Operation(bool(version), partial(_why_not_empty, nodeid, moved), plan=tuple(plan), source=nodeid)
+        changed = self._access.rehearse(decide) if dry_run else bool(self._access.write(decide))
+        (forecast,) = forecasts
+        pending = partial(_why_not_empty, nodeid, moved)
+        warnings = tuple(_warnings_of_drain(forecast)) if changed else ()
+        return Operation(changed, pending, plan=tuple(plan), source=nodeid, forecast=forecast, warnings=warnings)
 
     def undrain(self, nodeid: NodeId) -> Operation:
         """Let a drained node run services again. A service moves there only for failback, or to be apart."""
@@ -523,6 +554,82 @@ def _why_not_in_effect(name: str, version: int, until: float, view: View) -> str
     if version and silent and time.monotonic() < until:
         return f"waiting for {view.short_label(*silent)} to examine {name}"
     return why_pending(name, version, view)
+
+
+def _why_not_moved(name: str, target: NodeId, version: int, view: View) -> str:
+    """Return what a move waits for. Raise Refused if the service has come to rest on another node than `target`."""
+    if text := why_pending(name, version, view):
+        return text
+    service = view.service(name)
+    if service.nodeid == target:
+        return ""
+    migration = view.migration(name)
+    has_stayed = migration.ending is Ending.STAYED and migration.target == target
+    advice = moves.save_advice(view, name, target)
+    if has_stayed and migration.reason in service.reason:
+        raise failure(service, advice)
+    if has_stayed:
+        raise failure(service, f"; it has not moved to {view.label(target)}, because {migration.reason}{advice}")
+    raise failure(service, f"; it is not on {obstacle(service, target)}")
+
+
+def _requests_for_rebalance(plan: Collection[PlannedMove], manner: Manner, view: View) -> Writes:
+    """Return the requests for as many of the moves as one transaction holds. Raise Refused if one is outdated."""
+    requests: list[tuple[str, Definition | Policy | OwnerRecord | None]] = []
+    for move in plan:
+        placement = view.placements.get(move.name)
+        if placement is None or not is_movable(placement) or move.nodeid not in placement.eligibility.candidates:
+            raise Refused("failed", f"the state of {move.name} has changed meanwhile: run the command again")
+        requests += request(view, move.name, placement.definition, move.nodeid, manner=manner).items()
+    while len(requests) > 1 and not fits_one_transaction(dict(requests)):
+        del requests[len(requests) // 2 :]
+    return dict(requests)
+
+
+def _why_not_spread(plan: Collection[PlannedMove], versions: Mapping[str, int], view: View) -> str:
+    """Return what a rebalance waits for. A move that has failed is reported once the others have ended."""
+    texts = []
+    failures = []
+    for move in plan:
+        try:
+            if text := _why_not_moved(move.name, move.nodeid, versions[move.name], view):
+                texts.append(text)
+        except Refused as error:
+            failures.append(error.message)
+    if len(texts) > 1:
+        return f"{len(texts)} of {len(plan)} services have yet to move; {texts[0]}"
+    if failures and not texts:
+        raise Refused("failed", "\n".join(failures))
+    return "".join(texts)
+
+
+def _destinations_of_drain(view: View, forecast: Forecast) -> dict[str, Destination]:
+    """Return where the drained node's services go. Raise Refused if one could not leave, or not start again."""
+    rows = {row.name: row for row in forecast.services}
+    destinations = {}
+    for name in view.owned_by(forecast.nodeid):
+        check_not_frozen(view, name)
+        if changeable(view, name).started:
+            check_movable(view, name)
+        row = rows.get(name)
+        if row is not None and row.outcome is Fate.DOWN and row.lack == "node":
+            raise nowhere_to_go(view, name)
+        if view.placement(name).standing.runs:
+            check_startable(view, name)
+        if row is not None and row.nodeid is not None:
+            destinations[name] = Destination(row.nodeid, row.fits)
+    return destinations
+
+
+def _warnings_of_drain(forecast: Forecast) -> Iterator[str]:
+    """Say what a drain does beyond moving the node's services to nodes that are ready for them."""
+    for row in forecast.services:
+        if row.outcome is not Fate.MOVES or row.source != forecast.nodeid:
+            yield row.text
+    destinations = {row.nodeid for row in forecast.services}
+    for short in forecast.memory:
+        if short.nodeid in destinations:
+            yield f"after the drain, {short.text}"
 
 
 def _requests_for_drain(view: View, names: Collection[str], manner: Manner) -> Writes:

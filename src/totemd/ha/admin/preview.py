@@ -14,10 +14,9 @@ from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.risks import risks_on
+from totemd.ha.forecast.prediction import obstacle_without
+from totemd.ha.forecast.takeover import ESCAPING, RETURNING, UNFENCED_CAUSE
 from totemd.ha.status import (
-    ESCAPING,
-    RETURNING,
-    UNFENCED_CAUSE,
     NodeFitness,
     ServiceWarning,
     View,
@@ -107,7 +106,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
     failover = _failover(new) + (", by powering it off" if any(one.power_fenced for one in answers.values()) else "")
     first = (found.owner.nodeid if found else adopt, *new.prefer)
     owner = next((nodeid for nodeid in first if nodeid in able), None)
-    if obstacle := view.obstacle_without(owner, able):
+    if obstacle := obstacle_without(view, owner, able):
         failover = f"Failover: not automatic, because {obstacle.text}"
     for nodeid in [owner] if owner else able:
         if cause := _why_no_takeover(view, name, new, nodeid, answers[nodeid].units):

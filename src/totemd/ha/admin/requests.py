@@ -1,6 +1,5 @@
 """Builds requests to the runners, and tells whether one is possible, pending or done. No IO."""
 
-from collections.abc import Mapping
 from typing import Final
 
 from totemd.client.errors import Refused
@@ -9,7 +8,6 @@ from totemd.ha.admin.moves import is_refused, save_advice
 from totemd.ha.admin.order import holdup
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS, LOGS, OWNERS
-from totemd.ha.core.placing.plan import Destination
 from totemd.ha.status import ServiceStatus, View, failure_logs, problems
 from totemd.ids import NodeId
 from totemd.naming import abbreviated
@@ -107,19 +105,22 @@ def check_movable(view: View, name: str) -> None:
         raise Refused("invalid", f"{name} cannot move while {view.why_held_back(name)}")
 
 
-def successor(view: View, name: str, planned: Mapping[str, Destination] | None = None) -> NodeId:
+def successor(view: View, name: str) -> NodeId:
     """Return the best node to move service `name` to. Raise Refused if no other node can run it."""
-    service = view.service(name)
     check_movable(view, name)
-    if planned is None:
-        planned = view.destinations([name])
     # The last resorts count too, because a forecast may be wrong (OWN-32).
-    if destination := planned.get(name):
+    if destination := view.destinations([name]).get(name):
         return destination.nodeid
+    raise nowhere_to_go(view, name)
+
+
+def nowhere_to_go(view: View, name: str) -> Refused:
+    """Return the error for a service that no other node can run."""
+    service = view.service(name)
     causes = problems(service.nodes) or "the cluster has only one node"
     if any(node.check_fails for node in service.nodes):
         causes += "; first make the followed check pass on another node"
-    raise Refused(
+    return Refused(
         "invalid", f"no other node can run {name} ({causes}); to stop it instead: totemctl service stop {name}"
     )
 

@@ -39,10 +39,10 @@ export function servicePreview({ changed, preview, warnings }) {
 }
 
 // What `totemctl service move --dry-run` prints.
-export function movePreview({ plan }) {
+export function movePreview({ plan, warnings }) {
   const texts = (hasReason) => plan.filter(({ reason }) => Boolean(reason) === hasReason).map(({ text }) => text);
   if (!plan.length) return [notice("", "What will happen", ["No move would begin."])];
-  return [notice("warning", "Not live", texts(true)), notice("good", "What will happen", texts(false))];
+  return [notice("warning", "Not live", texts(true)), notice("good", "What will happen", texts(false)), notice("warning", "Warnings", warnings)];
 }
 
 const log = (lines) => ({ message: lines.length ? "" : "There are no log lines.", text: lines.join("\n") });

@@ -9,8 +9,8 @@ from totemd.ha.core.local.local_copy import LocalCopy
 from totemd.ha.core.local.situation import Process, Situation
 from totemd.ha.core.model.definitions import QEMU_UNIT
 from totemd.ha.core.model.memory import format_mib
+from totemd.ha.core.placing.layout import Destination
 from totemd.ha.core.placing.placement import Placement
-from totemd.ha.core.placing.plan import Destination
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ha.core.timer import Stopwatch, Timer

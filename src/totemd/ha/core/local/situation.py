@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from totemd.ha.core.local.migration_queue import MigrationQueue
 from totemd.ha.core.local.starts import StartQueue
-from totemd.ha.core.placing.plan import Destination
+from totemd.ha.core.placing.layout import Destination
 from totemd.ha.core.placing.turns import ColdStart, Turns
 from totemd.ha.core.ports import Host, Purpose, Stop
 from totemd.ids import NodeId

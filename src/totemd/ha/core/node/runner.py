@@ -17,8 +17,9 @@ from totemd.ha.core.node.reporter import Reporter
 from totemd.ha.core.node.shutdown import Phase, Shutdown
 from totemd.ha.core.node.stake import stake_in
 from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
+from totemd.ha.core.placing.layout import Destination
 from totemd.ha.core.placing.placement import Placement
-from totemd.ha.core.placing.plan import Destination, live_destination, plan
+from totemd.ha.core.placing.plan import live_destination, plan
 from totemd.ha.core.placing.turns import ColdStart, Turns
 from totemd.ha.core.ports import Host, Purpose, Stop
 from totemd.ha.core.power.fencing import Fencer

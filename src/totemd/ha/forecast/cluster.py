@@ -1,0 +1,239 @@
+"""All that one node knows about the services and their cluster. The forecast and the status both start from it."""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
+
+from totemd.client.records import Node, Status, WitnessStatus
+from totemd.client.versions import version_in
+from totemd.errors import printable
+from totemd.ha.core.model.definitions import Definition, Fencing
+from totemd.ha.core.model.observation import Observation, combine, maybe_present, maybe_unable
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.signals import Signals
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, UNOBSERVED
+from totemd.ha.core.placing.eligibility import TOO_OLD
+from totemd.ha.core.placing.placement import Placement
+from totemd.ha.core.placing.plan import plan
+from totemd.ha.core.power.switching import why_no_switch, with_switches
+from totemd.ha.forecast.voters import Replica, Voters
+from totemd.ids import NodeId
+from totemd.naming import abbreviated, in_ranges
+from totemd.ownership.rules import OwnerRecord
+from totemd.releases import PREVIOUS, Part
+
+
+class Cluster:
+    """The shared files, the ring and the replicas at one moment. Nothing in it changes."""
+
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        ring: Status,
+        nodes: Sequence[Node],
+        present: Mapping[str, NodeId],
+        read_only: str,
+        replicas: Sequence[Replica] = (),
+        entries: Iterable[bytes] = (),
+        witness_views: Mapping[NodeId, WitnessStatus] | None = None,
+    ) -> None:
+        self.snapshot = snapshot
+        self.ring = ring
+        self.nodes = nodes
+        self.present = present
+        """The node of each connected runner, by the runner's id."""
+        self.read_only = read_only
+        """Why the shared files cannot be written; empty if they can."""
+        self.entries = tuple(entries)
+        """The runners' entries in the member records."""
+        self.announced = Signals(present, self.entries)
+        self.members = {member.nodeid for member in ring.members}
+        self.labels = {node.nodeid: printable(node.name) for node in nodes}
+        self.version = version_in(ring)
+        """The cluster version."""
+        self.too_old = self._find_too_old()
+        """The nodes whose runner or daemon is, or last was, older than the previous release (OWN-27)."""
+        self.fenceable = with_switches(snapshot.fence_devices) - self.too_old
+        self.absent_stores = {one.nodeid for one in replicas} - {one.nodeid for one in replicas if one.here}
+        """The nodes that can neither report nor claim."""
+        self.voters = Voters(ring, witness_views or {}, self.label, replicas, read_only)
+        paths = (path.rpartition("/") for path in snapshot.invalid)
+        self.names = sorted({*snapshot.definitions, *(name for above, _, name in paths if above == DEFINITIONS)})
+        """The names of all services, including those with an invalid definition."""
+
+    def _find_too_old(self) -> set[NodeId]:
+        too_old = set()
+        for program in self.version.programs:
+            # A node that no member remembers has no version.
+            if program.part in (Part.DAEMON, Part.RUNNER) and program.version and program.release < PREVIOUS:
+                too_old.add(program.nodeid)
+        for nodeid, report in self.snapshot.reports.items():
+            # An upgraded member keeps its old report for as long as there is no service.
+            is_latest = report.instance in self.present or nodeid not in self.members
+            if report.is_too_old and is_latest:
+                too_old.add(nodeid)
+        return too_old
+
+    def label(self, *nodeids: NodeId) -> str:
+        """Return the names of all the given nodes. A long list has ranges."""
+        return in_ranges(map(self.node_name, nodeids))
+
+    def short_label(self, *nodeids: NodeId) -> str:
+        """Name the nodes in a progress message, which may omit some."""
+        return abbreviated(map(self.node_name, nodeids))
+
+    def node_name(self, nodeid: NodeId) -> str:
+        return self.labels.get(nodeid) or f"node {nodeid}"
+
+    # The services
+
+    def held(self, name: str) -> OwnerRecord | None:
+        """Return the record of which node owns service `name`, or None if no node does."""
+        found = self.snapshot.owners.get(name)
+        return found if found is not None and found.owner.instance else None
+
+    def owned_by(self, nodeid: NodeId) -> list[str]:
+        """Return the names of the services that a node owns."""
+        return list(self._owned.get(nodeid, ()))
+
+    @cached_property
+    def _owned(self) -> Mapping[NodeId, list[str]]:
+        owned = defaultdict[NodeId, list[str]](list)
+        for name in self.names:
+            if held := self.held(name):
+                owned[held.owner.nodeid].append(name)
+        return owned
+
+    def in_maintenance(self, name: str) -> bool:
+        """Return whether maintenance is on for the service `name`, or for all services."""
+        definition = self.snapshot.definitions.get(name)
+        return self.snapshot.policy.maintenance or (definition is not None and definition.maintenance)
+
+    def placement(self, name: str) -> Placement:
+        """Work out which nodes can run service `name`. The service must have a valid definition."""
+        return self.placements[name]
+
+    @cached_property
+    def placements(self) -> Mapping[str, Placement]:
+        """The planned placement of each service that has a valid definition."""
+        placements = {}
+        for name, definition in self.snapshot.definitions.items():
+            placements[name] = Placement(self.snapshot, self.present, name, definition, self.announced)
+        plan(placements, {})
+        return placements
+
+    def involving(self, nodeid: NodeId) -> Sequence[str]:
+        """Return the services to which a node is more than a standby."""
+        return self._involved.get(nodeid, ())
+
+    @cached_property
+    def _involved(self) -> Mapping[NodeId, list[str]]:
+        involved = defaultdict[NodeId, list[str]](list)
+        for name, placement in self.placements.items():
+            sightings = placement.sightings
+            nodeids = {placement.standing.owner, placement.target, placement.heir}
+            for nodeid in nodeids.union(sightings.strays, sightings.unobserved):
+                involved[nodeid].append(name)
+        return involved
+
+    @cached_property
+    def starting(self) -> Sequence[str]:
+        """The services that do not run, but whose owner means to start them."""
+        standings = ((name, placement.standing) for name, placement in self.placements.items())
+        return [name for name, one in standings if one.is_wanted and one.can_stop and not one.runs]
+
+    def why_held_back(self, name: str, placement: Placement | None = None) -> str:
+        """Say which copies, seen or possible, keep every node from taking the service; empty if none do."""
+        placement = placement or self.placement(name)
+        nodeids = placement.sightings.strays or placement.sightings.unobserved
+        if not nodeids:
+            return ""
+        where = self.label(*nodeids)
+        evidence = printable(placement.eligibility.observation(nodeids[0]).evidence)
+        if placement.sightings.strays:
+            return f"some of its units or addresses are still active on {where} ({evidence})"
+        ids = " ".join(f"{UNOBSERVED}:{nodeid}" for nodeid in nodeids)
+        return (
+            f"it may be active on {where} ({evidence}); fix that, or make sure that it is not active there and run "
+            f"`totemctl service acknowledge {name} {ids}`"
+        )
+
+    # The standbys
+
+    def observation(self, placement: Placement, nodeid: NodeId) -> Observation:
+        """Return a node's observation, which is unknown unless the node could report a change (OWN-34)."""
+        if nodeid in placement.sightings.strays:
+            return placement.eligibility.observation(nodeid)
+        if nodeid not in self.members:
+            cause = "the node is down or unreachable"
+        elif nodeid not in self.present.values():
+            cause = "totemd-services is not running on the node"
+        elif nodeid in self.absent_stores:
+            cause = "the node cannot report, because its replica of the shared files is offline"
+        else:
+            return placement.eligibility.observation(nodeid)
+        return combine(maybe_present(cause), maybe_unable(cause))
+
+    def has_copy(self, placement: Placement, nodeid: NodeId) -> bool:
+        """Return whether a standby has seen parts of the service on its host."""
+        report = placement.sightings.fitness.get(nodeid)
+        is_only_suspected = report is not None and report.unobserved
+        return nodeid in placement.sightings.strays and not is_only_suspected
+
+    def why_unready(self, placement: Placement, nodeid: NodeId) -> str:
+        """Return why a standby cannot be counted on to start a service, or "" if it can."""
+        if placement.eligibility.lacks_runner(nodeid):
+            is_too_old = nodeid in self.too_old and nodeid in self.members
+            return TOO_OLD if is_too_old else self.observation(placement, nodeid).obstacle
+        if obstacle := placement.eligibility.obstacle(nodeid):
+            return obstacle
+        seen = self.observation(placement, nodeid)
+        if self.has_copy(placement, nodeid):
+            return f"it has a copy of the service: {seen.evidence}"
+        return seen.obstacle
+
+    def awaits_only_check(self, placement: Placement, nodeid: NodeId) -> bool:
+        """Return whether a node would start a service as soon as its followed check passed there."""
+        report = placement.sightings.fitness.get(nodeid)
+        if report is None or not report.check_fails or nodeid in self.absent_stores:
+            return False
+        cause = placement.eligibility.cause(nodeid)
+        if cause is None or cause.kind != FOLLOWED_CHECK:
+            return False
+        return not placement.eligibility.forecast(nodeid).obstacle
+
+    # Fence devices
+
+    def all_have_devices(self, definition: Definition, devices: Collection[NodeId]) -> bool:
+        """Return whether every node that may run a service is one of `devices`."""
+        allowed = {node.nodeid for node in self.nodes if not definition.allow or node.nodeid in definition.allow}
+        return bool(allowed) and allowed.issubset(definition.fenceable_among(devices))
+
+    def has_unfenced_disk(self, definition: Definition, owner: NodeId | None = None) -> bool:
+        """Return whether a disk prevents a takeover from `owner`, or from any allowed node (OWN-28)."""
+        fenceable = definition.fenceable_among(self.snapshot.fence_devices.keys() - self.too_old)
+        has_device = owner in fenceable if owner else self.all_have_devices(definition, fenceable)
+        # If a power-off is demanded, accepting the disk's risk would change nothing.
+        return definition.needs_fence_device and not has_device and definition.fencing != Fencing.POWER
+
+    def why_device_fails(self, nodeid: NodeId) -> str:
+        """Return why a node's fence device would not power it off; "" if it would, or if there is none."""
+        device = self.snapshot.fence_devices.get(nodeid)
+        if device and (reason := why_no_switch(device.agent)):
+            return f"{reason}; give {self.label(nodeid)} another device with `totemctl fence set`"
+        reports = self.snapshot.device_reports(nodeid, self.present).values()
+        if reports and (all(one.problem for one in reports) or any(one.lies for one in reports)):
+            return f"the fence device of {self.label(nodeid)} is broken"
+        return ""
+
+    def why_unfenceable(self, name: str, nodeid: NodeId) -> str:
+        """Return why a node cannot be powered off for a service that needs that, or ""."""
+        if cause := self.why_device_fails(nodeid):
+            return cause
+        if nodeid in self.fenceable:
+            return ""
+        return (
+            "the service needs fencing, and its node has no device "
+            f"(see `totemctl fence set`, and --fencing of `totemctl service set {name}`)"
+        )
