@@ -12,7 +12,7 @@ from totemd.record import record
 GUARANTEE_RECORD: Final = 0x0D12EC03
 """Marks the inner packet of a recovery message as a part of its sender's `Introduction`."""
 
-StoredObservation: TypeAlias = tuple[int, int, int]
+Sighting: TypeAlias = tuple[int, int, int]
 """What one node knows about another from its joins: (how recent that is, feature bits, join flags)."""
 
 _HEAD: Final = Struct("<QH")
@@ -27,7 +27,7 @@ class Introduction:
 
     revision: int
     entries: dict[str, bytes]
-    sightings: tuple[StoredObservation, ...]
+    sightings: tuple[Sighting, ...]
     """One for each member, in order of node id. They stand in for the records of members that send none."""
 
 
@@ -74,7 +74,7 @@ def decode_introduction(data: bytes, member_count: int) -> Introduction:
     runs = [_unpack(_RUN, data, _HEAD.size + index * _RUN.size) for index in range(run_count)]
     if (count := sum([run[0] for run in runs])) != member_count:
         raise BadPacket("member record counts", f"it describes {count} members, expected {member_count}")
-    sightings: list[StoredObservation] = []
+    sightings: list[Sighting] = []
     for length, recency, features, flags in runs:
         sightings += [(recency, features, flags)] * length
     return Introduction(revision, _unpack_entries(data[_HEAD.size + run_count * _RUN.size :]), tuple(sightings))

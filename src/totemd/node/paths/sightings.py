@@ -33,7 +33,7 @@ class Anomaly(Enum):
 
 
 @record
-class StoredObservation:
+class Sighting:
     """The first and last arrival time of a series of unexpected packets from one source (an address or session id)."""
 
     first_at: float
@@ -50,7 +50,7 @@ class Sightings:
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._seen: dict[tuple[NodeId, Anomaly], StoredObservation] = {}
+        self._seen: dict[tuple[NodeId, Anomaly], Sighting] = {}
         self._duplicate_at: dict[NodeId, float] = {}
 
     def note(self, nodeid: NodeId, anomaly: Anomaly, source: str = "") -> None:
@@ -62,7 +62,7 @@ class Sightings:
             return
         now, before = self._context.now, self.current(nodeid, anomaly)
         first_at = before.first_at if before and before.source == source else now
-        self._seen[nodeid, anomaly] = StoredObservation(first_at, now, source)
+        self._seen[nodeid, anomaly] = Sighting(first_at, now, source)
         # Another address or session shows a second daemon only while the first one is in the ring.
         beside_member = anomaly in (Anomaly.OTHER_ADDRESS, Anomaly.OTHER_SESSION) and self._context.in_ring(nodeid)
         if now - first_at >= LASTING_S and (beside_member or anomaly is Anomaly.OTHER_DAEMON):
@@ -82,10 +82,10 @@ class Sightings:
         for anomaly in (Anomaly.OTHER_ADDRESS, Anomaly.UNENCRYPTED, Anomaly.ENCRYPTED):
             self._seen.pop((nodeid, anomaly), None)
 
-    def latest(self, nodeid: NodeId, anomaly: Anomaly) -> StoredObservation | None:
+    def latest(self, nodeid: NodeId, anomaly: Anomaly) -> Sighting | None:
         return self._seen.get((nodeid, anomaly))
 
-    def current(self, nodeid: NodeId, anomaly: Anomaly) -> StoredObservation | None:
+    def current(self, nodeid: NodeId, anomaly: Anomaly) -> Sighting | None:
         """Return the record of recent packets from node `nodeid` with the fault `anomaly`, such as a wrong address.
 
         Return None if no such packet has arrived in the last EXPIRES_S seconds.

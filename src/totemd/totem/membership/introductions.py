@@ -16,7 +16,7 @@ from totemd.totem.records import MemberRecord
 from totemd.wire.member_records import (
     GUARANTEE_RECORD,
     Introduction,
-    StoredObservation,
+    Sighting,
     decode_introduction,
     encode_introduction,
 )
@@ -35,7 +35,7 @@ _THIS_GATHER: Final = 3
 def introduce(core: Core) -> list[bytes]:
     """Fix this node's record for the ring being formed. Return the packets to send as recovery messages."""
     membership, records = core.membership, core.records
-    sightings = tuple([_stored(core, nodeid) for nodeid in membership.new_memb])
+    sightings = tuple([_sighting(core, nodeid) for nodeid in membership.new_memb])
     data = encode_introduction(Introduction(records.revision, records.own_entries(), sightings))
     membership.recovery.introduction = data
     if len(membership.new_memb) == 1:
@@ -45,7 +45,7 @@ def introduce(core: Core) -> list[bytes]:
     return [encode_mcast(core.me, ORDINARY, 0, 0, membership.ring, GUARANTEE_RECORD, part) for part in parts]
 
 
-def _stored(core: Core, nodeid: NodeId) -> StoredObservation:
+def _sighting(core: Core, nodeid: NodeId) -> Sighting:
     names = core.records.last_known.get(nodeid)
     if names is None:
         return _NEVER, 0, 0
@@ -87,10 +87,10 @@ def _received(core: Core) -> dict[NodeId, bytes]:
     return {nodeid: b"".join(parts[nodeid]) for nodeid in membership.new_memb if nodeid in parts}
 
 
-def _stand_in(core: Core, sightings: list[StoredObservation]) -> MemberRecord:
+def _stand_in(core: Core, sightings: list[Sighting]) -> MemberRecord:
     """Return the record of a member that has sent none, from what the others have seen of its joins."""
     recency = max([each[0] for each in sightings], default=_NEVER)
-    seen = [older_nodes.from_stored(each[1], each[2]) for each in sightings if each[0] == recency]
+    seen = [older_nodes.from_sighting(each[1], each[2]) for each in sightings if each[0] == recency]
     names: frozenset[str] = seen[0].intersection(*seen) if seen else frozenset()
     # Only totemd fills in a failure timeout in the commit token.
     return MemberRecord(names | {TOTEMD} if core.membership.recovery.timeouts else names, {}, 0, recency > _NEVER)
