@@ -18,7 +18,6 @@ FORMER_PACKAGES = frozenset(
         "cli.web",
         "cluster",
         "filestore",
-        "ha.older",
         "ha.runner.latent",
         "ha.runner.lifecycle",
         "qb",
@@ -258,7 +257,6 @@ MOVED_MODULES = {
     "ha.core.turns": "ha.core.placing.turns",
     "ha.file_guard": "ha.store.file_guard",
     "ha.flag": "ha.store.flag",
-    "ha.older.answering": "ha.runner.file_inquiries",
     "ha.put_back": "ha.store.put_back",
     "ha.runner.latent.audit": "ha.runner.audits.audit",
     "ha.runner.latent.paths": "ha.runner.audits.paths",
@@ -1051,7 +1049,6 @@ MOVED_NAMES = {
     "ha.core.placing.placement": {
         "ha.core.placing.eligibility": "DRAINED NOT_EXAMINED NO_RUNNER SHUTTING_DOWN TOO_OLD",
     },
-    "ha.runner.inquiries": {"ha.runner.file_inquiries": "EXPIRY_S"},
     "ha.store.file_guard": {"files.store.admission": "RUNNER_CLIENTS"},
     "files.store.interface": {
         "files.store.history_requests": "OLD_MAX OLD_PATHS",
@@ -1071,7 +1068,7 @@ MOVED_NAMES = {
         "same_resources Supervision Fencing Definition Policy FenceDevice",
         "ha.core.model.inquiries": "Neighbour Inquiry LogInquiry LogAnswer Assessment",
         "ha.core.model.paths": "ROOT DEFINITIONS OWNERS NODES FENCE_DEVICES POLICY LOGS AMENDMENTS "
-        "INQUIRIES QUESTION LOG_QUESTION GUESTS is_runtime_state is_transient "
+        "INQUIRIES GUESTS is_runtime_state is_transient "
         "amendment_path",
         "ha.core.model.reports": "DeviceReport Caveat ManagedUnit Listener Mirror SURVEY_S Exposure Fitness "
         "NodeReport Amendment",

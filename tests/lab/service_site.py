@@ -191,7 +191,6 @@ class FakeHost:
             self._assess,
             lambda name: runner.services[name].definition,
             self._log,
-            lambda: None,
             lambda _: None,
             partial(attendant.answer, None),
         )

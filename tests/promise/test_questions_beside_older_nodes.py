@@ -6,15 +6,18 @@ import pytest
 from by_hand import check_logs, ring_settings, run_by, wait_quorate
 from runners import released_site
 
-from totemd.client import blocking
+from totemd.client import blocking, open_files
 from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.services.host_reports import REUSE_S
 from totemd_lab.loopback import LoopbackCluster, settled
 from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.released import FOURTH_RELEASE, PRESENT, THIRD_RELEASE
-from totemd_lab.waiting import wait_until
+from totemd_lab.waiting import wait_for, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
+OLD_WAIT_S = 10.0
+"""The shortest time for which a command of 0.3.0 waits for an answer."""
 
 
 def fresh_reports(client):
@@ -63,6 +66,23 @@ def test_no_question_succeeds_beside_a_release_without_questions(released, tmp_p
                 assert wait_until(lambda: [each.nodeid for each in old.hosts() if each.host] == [2], 10)
             assert wait_until(lambda: fresh_reports(new) == [1], 10)
             assert new.config_propose(f"{text}# changed\n").accepted
+
+
+def test_a_command_that_asks_through_files_fails_at_once_and_changes_nothing(fourth_release, tmp_path_factory):
+    with released_site(tmp_path_factory.mktemp("f"), fourth_release) as site:
+        site.restart_all(PRESENT)
+        # Without services no runner runs. If the old command got no answer then, it would add a service unchecked.
+        site.close()
+        add = "service add web --unit nginx --no-wait"
+        began = time.monotonic()
+        refused = site.run(fourth_release, add, f"{add} --dry-run", "cluster node log hake a.service")
+        assert [ended.status for ended in refused] == [1, 1, 1], refused
+        assert time.monotonic() - began < OLD_WAIT_S * len(refused)
+        with open_files(site.cluster.stores[0].socket) as files:
+            assert not [entry.path for entry in files.list("/", whole=True) if entry.path.startswith("/totemd-")]
+        site.start_runners(PRESENT)
+        site.ask(fourth_release, f"{add} --force")
+        wait_for("the service starts", lambda: site.starts("web"), 30)
 
 
 @pytest.mark.root

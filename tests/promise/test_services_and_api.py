@@ -1,20 +1,22 @@
 """Scripts that use `totemctl service`, `totemctl token` or the HTTP API of a release keep working.
 
 The reference is what the released programs answer on a released cluster, which is then upgraded: node by node from
-the previous release, and otherwise while all nodes are stopped.
+the previous release, and otherwise while all nodes are stopped. The programs of 0.3.0 cannot ask the present runners,
+so there the present ones define the services. test_questions_beside_older_nodes.py has what the old ones do instead.
 """
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
+from itertools import groupby
 from typing import Any
 
 import pytest
 from runners import released_site
 
 from kept_answers import MEASURED, Kept, changed_json
-from totemd_lab.released import FIFTH_RELEASE, PRESENT, PREVIOUS_RELEASE, RELEASES, Ended, Installed
+from totemd_lab.released import FIFTH_RELEASE, FOURTH_RELEASE, PRESENT, PREVIOUS_RELEASE, RELEASES, Ended, Installed
 from web_service import web_service
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -134,12 +136,22 @@ def asking(release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iter
                 else:
                     site.restart_all(wanted)
             by = release if programs == "released" else PRESENT
-            commands, replies = site.run(by, *(words for _, words in COMMANDS)), []
-            with web_service(tmp_path_factory.mktemp("w"), *sockets, by.python) as web:
+            definer = PRESENT if (by.commit, cluster) == (FOURTH_RELEASE, "present") else by
+            commands, replies = [], []
+            lines = [words for _, words in COMMANDS]
+            for program, batch in groupby(lines, lambda words: definer if words.startswith("service add") else by):
+                commands += site.run(program, *batch)
+            with ExitStack() as stack:
+                webs = {
+                    python: stack.enter_context(web_service(tmp_path_factory.mktemp("w"), *sockets, python))
+                    for python in {by.python, definer.python}
+                }
                 for _, request, body in REQUESTS:
                     token, method, path = request.split()
-                    replies.append(web.ask(method, f"/api/v1{path}", tokens[token], body))
-                return Answers(commands, replies, web.ask("GET", "/api/v1/openapi.json", tokens["viewer"]).body)
+                    program = definer if method == "PUT" and path.startswith("/services/") else by
+                    replies.append(webs[program.python].ask(method, f"/api/v1{path}", tokens[token], body))
+                openapi = webs[by.python].ask("GET", "/api/v1/openapi.json", tokens["viewer"])
+                return Answers(commands, replies, openapi.body)
 
         yield ask
 

@@ -185,7 +185,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.files.store.watching import follow_paths
     from totemd.firewall.shared import ROOT as FIREWALL
     from totemd.firewall.shared import ChangeFlag
-    from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES
+    from totemd.ha.core.model.paths import DEFINITIONS
     from totemd.ha.store.flag import Flag, ServicesFlag
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
@@ -216,7 +216,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__, HOOKS)
     view, run_dir = store.view, arguments.run_dir
-    follow_paths(store, [DEFINITIONS, INQUIRIES], ServicesFlag(view, run_dir).update)
+    follow_paths(store, [DEFINITIONS], ServicesFlag(view, run_dir).update)
     follow_paths(store, [FIREWALL, DEFINITIONS], ChangeFlag(view, run_dir).update)
     follow_paths(store, [SETTINGS], Flag(run_dir / FLAG, lambda: view.tree.find(SETTINGS) is not None).update)
     # During a checkpoint, the event loop waits this long for the GIL after each system call.

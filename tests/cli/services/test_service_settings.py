@@ -1,7 +1,6 @@
 """Check, then act: `service add` and `set` ask the nodes first. Also warnings, restarts and failure logs."""
 
 import json
-import tarfile
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -9,14 +8,12 @@ import pytest
 from markers import slow
 from totemd import __version__
 from totemd.client import blocking, open_files
-from totemd.documents import decode, encode
+from totemd.client.errors import Refused
+from totemd.documents import decode
 from totemd.ha.admin import Admin, Proposal, inquiry
-from totemd.ha.core.model.definitions import Definition, Resources
-from totemd.ha.core.model.inquiries import Inquiry
-from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES, LOGS, QUESTION
-from totemd.ha.runner import file_inquiries
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES, LOGS
 from totemd.ha.settings import DEFAULTS, settings_of
-from totemd.ha.store.flag import FLAG
 from totemd.limits import CLIENT_ENTRIES_BYTES_MAX
 from totemd.wire.member_records import size_of
 from totemd_lab.loopback import retry_until
@@ -75,7 +72,6 @@ def test_a_refusal_and_a_dry_run_change_nothing(site, fault, allow, refusal):
     assert paths(site) == before
     assert site.changes(line + " --force" * bool(refusal))
     assert not site.changes(line)
-    assert INQUIRIES not in paths(site)
 
 
 def test_a_typo_does_not_stop_a_healthy_service(site):
@@ -242,36 +238,13 @@ def test_a_failure_log_is_bounded_not_backed_up_and_removed_with_the_service(sit
     assert f"{LOGS}/web.1" not in paths(site)
 
 
-@pytest.mark.slow
-def test_a_file_starts_the_runners_and_does_not_outlive_its_command(site, tmp_path, monkeypatch):
-    site.hake.faults.add("mute")
-    site.ling.halt()
-    flag = site.ling.store.socket.with_name(FLAG)
-    retry_until("no service is defined", lambda: not flag.exists())
+def test_a_question_in_a_file_is_refused(site):
     with open_files(site.tope.store.socket) as files:
         files.make_directory(INQUIRIES)
-        files.make_directory(f"{INQUIRIES}/abandoned")
-    retry_until("the runners are wanted", lambda: flag.exists() and site.hake.inquiries.busy)
-    site.ctl(f"files backup {tmp_path}/all.tar")
-    with tarfile.open(tmp_path / "all.tar") as archive:
-        assert not [name for name in archive.getnames() if "inquiries" in name]
-    monkeypatch.setattr(file_inquiries, "EXPIRY_S", 0.1)
-    site.ling.boot()
-    retry_until("nothing is left", lambda: not (INQUIRIES in paths(site) or flag.exists() or site.hake.inquiries.busy))
-    assert not site.services()
-
-
-def test_only_roots_questions_are_answered(site):
-    question = encode(Inquiry("web", Definition(Resources(("a.service",)))))
-    with open_files(site.tope.store.socket) as files:
-        files.make_directory(INQUIRIES)
-        for name, data, mode in (("exposed", question, 0o666), ("junk", b"{", 0o600), ("good", question, 0o600)):
-            files.make_directory(f"{INQUIRIES}/{name}")
-            files.put(f"{INQUIRIES}/{name}/{QUESTION}", data, mode=mode)
-        retry_until("hake answers", lambda: {f"{INQUIRIES}/junk/1", f"{INQUIRIES}/good/1"} <= paths(site))
-        assert f"{INQUIRIES}/exposed/1" not in paths(site)
-        assert b"invalid JSON" in files.get(f"{INQUIRIES}/junk/1").data
-        files.remove(INQUIRIES, whole=True)
+        with pytest.raises(Refused) as refusal:
+            files.put(f"{INQUIRIES}/question", b"{}")
+        assert refusal.value.code == "full"
+        files.remove(INQUIRIES)
 
 
 @pytest.mark.slow
@@ -285,4 +258,3 @@ def test_many_parallel_adds_succeed(site):
     with ThreadPoolExecutor(25) as pool:
         assert all(pool.map(add, range(25)))
     assert len(site.services()) == 25
-    assert INQUIRIES not in paths(site)

@@ -1,8 +1,8 @@
 """Answers administrators' inquiries about proposed services and units' logs, and publishes the logs of failures."""
 
 import os
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -13,17 +13,16 @@ from totemd.client import requests
 from totemd.client._async import Client, connected, open_client
 from totemd.client._contending import Socket
 from totemd.client._files_async import AsyncFiles
-from totemd.client.errors import TotemdClientError
+from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
-from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.templates import AGENTS_S, time_for_agents_s
 from totemd.ha.logs import encode_log, log_steps
-from totemd.ha.runner.file_inquiries import FileInquiries, ignoring
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ids import NodeId
 from totemd.record import replace
@@ -56,11 +55,10 @@ class Inquiries:
         assess: Callable[[Inquiry], Awaitable[Assessment]],
         stored: Callable[[str], Definition],
         read_log: Callable[[LogInquiry], Awaitable[LogAnswer]],
-        changed: Callable[[], object],
         failed: Callable[[TotemdClientError], object],
         obey: Callable[[Order], Awaitable[Reply]],
     ) -> None:
-        """`changed` is called when `busy` may have changed, and `failed` after an error of the shared files."""
+        """`failed` is called after an error of the shared files."""
         self._socket = socket_path(socket, TOTEMD_FILES)
         self._daemon_socket = daemon_socket
         self._nodeid = nodeid
@@ -69,15 +67,14 @@ class Inquiries:
         self._read_log = read_log
         self._failed = failed
         self._obey = obey
-        self._by_file = FileInquiries(nodeid, self._examine, changed, self._reporting)
         self._logs: dict[str, bytes] = {}
         self._due = anyio.Event()
         self._slots = {topic: anyio.Semaphore(ASSESSMENTS_MAX) for topic in (ASSESS, TRY_GUESTS, UNIT_LOG)}
 
     @property
     def busy(self) -> bool:
-        """Whether an inquiry is open, or the daemon expects another."""
-        return self._by_file.busy or os.access(Path(socket_path(self._daemon_socket)).with_name(WANTED_FLAG), os.F_OK)
+        """Whether the daemon has an open inquiry, or expects another."""
+        return os.access(Path(socket_path(self._daemon_socket)).with_name(WANTED_FLAG), os.F_OK)
 
     def publish_log(self, name: str, lines: Sequence[str]) -> None:
         """Store the log lines of a failure of the service `name`, in the background."""
@@ -88,7 +85,7 @@ class Inquiries:
         """Serve until cancelled, reconnecting as needed."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._follow_daemon)
-            tasks.start_soon(self._follow_store)
+            tasks.start_soon(self._publish_logs)
 
     async def _follow_daemon(self) -> NoReturn:
         while True:
@@ -125,39 +122,18 @@ class Inquiries:
             # A question must never end the runner.
             return Reply(Verdict.FAILED, str(error) or repr(error))
 
-    async def _follow_store(self) -> NoReturn:
+    async def _publish_logs(self) -> NoReturn:
         while True:
-            with self._reporting():
-                async with (
-                    connected(AsyncFiles(self._socket, "inquiries", reconnect=False, role=RUNNER_ROLE)) as store,
-                    store.watch(INQUIRIES) as changes,
-                    anyio.create_task_group() as tasks,
-                ):
-                    changes.listen(lambda _: self._due.set())
-                    tasks.start_soon(self._serve, store, tasks)
-                    # With a listener, this only waits for the end of the connection.
-                    with self._reporting():
-                        await changes.next_event()
-                    tasks.cancel_scope.cancel()
-            self._by_file.disconnected()
-            await anyio.sleep(RETRY_S)
-
-    @contextmanager
-    def _reporting(self) -> Iterator[None]:
-        try:
-            yield
-        except TotemdClientError as error:
-            self._failed(error)
-
-    async def _serve(self, store: AsyncFiles, tasks: TaskGroup) -> None:
-        while True:
-            self._due, next_at = anyio.Event(), anyio.current_time() + RETRY_S
-            with self._reporting():
-                expiry = await self._by_file.look(store, tasks)
-                await self._write_logs(store)
-                next_at = expiry
-            with anyio.CancelScope(deadline=next_at):
-                await self._due.wait()
+            await self._due.wait()
+            self._due = anyio.Event()
+            try:
+                files = AsyncFiles(self._socket, "inquiries", reconnect=False, role=RUNNER_ROLE)
+                async with connected(files) as store:
+                    await self._write_logs(store)
+            except TotemdClientError as error:
+                self._failed(error)
+                self._due.set()
+                await anyio.sleep(RETRY_S)
 
     async def _examine(self, topic: str, question: bytes) -> bytes:
         async with self._slots[topic]:
@@ -188,9 +164,12 @@ class Inquiries:
 
     async def _write_logs(self, store: AsyncFiles) -> None:
         for name, data in list(self._logs.items()):
-            with ignoring("not_found", "full", "too_big"):
+            try:
                 # A removed service gets no log.
                 await store.stat(f"{DEFINITIONS}/{name}")
                 await store.change(log_steps(name, self._nodeid, data))
+            except Refused as error:
+                if error.code not in ("not_found", "full", "too_big"):
+                    raise
             if self._logs[name] is data:
                 del self._logs[name]

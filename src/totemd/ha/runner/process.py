@@ -169,7 +169,6 @@ class RunnerProcess:
             self._assess,
             self._stored,
             self._read_log,
-            self._wake,
             self._log_rate_limited,
             self._obey,
         )

@@ -6,6 +6,7 @@ The store runs these checks through its `Hooks`, so they cover totemctl, the HTT
   record, even a chmod, makes the owner stop its service (OWN-9), and can start it on two nodes.
 - An admin token is root in the shared files, but a check command runs as root on the hosts, so no token may set one.
 - A saved copy of a definition must not repeat the commands in it (`put_back`).
+- Old commands put their questions to the runners into files. Without an answer, they would add a service unchecked.
 """
 
 import json
@@ -39,6 +40,9 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_chec
     written: dict[Names, bytes] = {}
     for step in steps:
         places = [_names(state, target) for target in targets_of(step)]
+        if isinstance(step, Put) and places[0][:1] == split(INQUIRIES):
+            # With this code, those commands say that they cannot ask the nodes, and go on only with --force.
+            raise FileError("full", "this totemctl is too old for the cluster, so use the one of the present release")
         corrections: list[Put] = []
         if any(names[:1] == _ROOT for names in places):
             try:
@@ -132,7 +136,7 @@ def split_service_operation(steps: Sequence[Step]) -> tuple[list[str], tuple[Ste
         places = [split(target) if isinstance(target, str) else () for target in targets_of(step)]
         if is_operation and all(names[:1] == _ROOT for names in places):
             subjects.update((f"service {names[2]}", None) for names in places if len(names) == 3)
-        elif not all(names[:1] == split(INQUIRIES) for names in places):
+        else:
             others.append(step)
     return list(subjects or ["the policy of the services"] * is_operation), tuple(others)
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.state import State
-from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES
+from totemd.ha.core.model.paths import DEFINITIONS
 
 FLAG: Final = "services-defined"
 
@@ -35,11 +35,11 @@ class Flag:
 
 
 class ServicesFlag(Flag):
-    """Starts totemd-services while a highly available service is defined, or the nodes are asked about a new one."""
+    """Starts totemd-services while a highly available service is defined."""
 
     def __init__(self, state: State | CommittedView, directory: Path) -> None:
         def is_wanted() -> bool:
-            tree = state.tree
-            return any(one is not None and tree.has_children(one) for one in map(tree.find, (DEFINITIONS, INQUIRIES)))
+            definitions = state.tree.find(DEFINITIONS)
+            return definitions is not None and state.tree.has_children(definitions)
 
         super().__init__(directory / FLAG, is_wanted)

@@ -13,11 +13,4 @@ The totemd-services process on each node writes the state:
 - nodes/changes/ID-NUMBER: what has changed since that report (`Amendment`).
 - nodes/timers: when each persistent timer last started its job (`Stamps`).
 - nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root and on-call tokens.
-
-Programs of earlier releases have the nodes examine a definition in the temporary directory /totemd-inquiries/RANDOM:
-
-- question: the proposed definition (`Inquiry`).
-- ID: a node's answer (`Assessment`).
-
-A request for a unit's log lines uses such a directory too, with `log-question` (`LogInquiry`) and a `LogAnswer`.
 """

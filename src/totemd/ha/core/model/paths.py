@@ -14,10 +14,8 @@ POLICY: Final = f"{ROOT}/policy"
 # Below NODES, which release 0.2.0 does not restore either.
 LOGS: Final = f"{NODES}/logs"
 AMENDMENTS: Final = f"{NODES}/changes"
-# Outside ROOT, where each change makes every runner read the services again.
 INQUIRIES: Final = reserved.INQUIRIES
-QUESTION: Final = "question"
-LOG_QUESTION: Final = "log-question"
+"""Where releases up to 0.4.0 put their questions to the runners. Stored data may still have some."""
 GUESTS: Final = reserved.GUESTS
 """The definitions of containers and virtual machines."""
 
