@@ -137,13 +137,6 @@ class NodeFitness:
     conditions: tuple[NodeCondition, ...] = ()
     """All that the node reports, the gravest first. `warnings` repeats those that can be acknowledged."""
 
-    @property
-    def remarks(self) -> list[str]:
-        """The texts of the bars and the unacknowledged warnings, apart from `problem`."""
-        shown = (one for one in self.conditions if one.is_warning or one.effect == Effect.BARS)
-        texts = dict.fromkeys(one.text for one in shown if not one.acknowledged)
-        return [text for text in texts if text != self.problem]
-
 
 @record
 class ServiceStatus:
@@ -327,8 +320,9 @@ class View(Cluster):
         definition = self.snapshot.definitions.get(name)
         held = self.held(name)
         if definition is None:
-            error = self.snapshot.invalid[f"{DEFINITIONS}/{name}"]
-            if error == EXPOSED:
+            path = f"{DEFINITIONS}/{name}"
+            error = self.snapshot.invalid[path]
+            if path in self.snapshot.exposed:
                 return State.INVALID, error
             return State.INVALID, f"{error}; correct the definition with `totemctl service add {name} --replace`"
         if self.read_only or not self.ring.quorate:

@@ -141,7 +141,8 @@ class Access:
                 self._contents[entry.path] = content
         exposed = self._contents.keys() - {one.path for one in root_only(entries)}
         snapshot = Snapshot(self._contents | {path: (self._contents[path][0], b"") for path in exposed}, self._previous)
-        snapshot.invalid.update(dict.fromkeys(exposed & snapshot.invalid.keys(), EXPOSED))
+        snapshot.exposed = exposed & snapshot.invalid.keys()
+        snapshot.invalid.update(dict.fromkeys(snapshot.exposed, EXPOSED))
         self._previous = snapshot
         self._read_version = version
         return snapshot
@@ -249,7 +250,7 @@ def fits_one_transaction(writes: Writes) -> bool:
 def check_writable(view: View, paths: Collection[str], *, despite_maintenance: bool = False) -> None:
     """Raise Refused if unsafe permissions, a damaged policy or maintenance forbid a change of `paths`."""
     snapshot = view.snapshot
-    if EXPOSED in map(snapshot.invalid.get, (POLICY, *paths)):
+    if snapshot.exposed.intersection((POLICY, *paths)):
         raise Refused("invalid", f"nothing was changed, because a service settings file is unsafe; {EXPOSED}")
     if POLICY in snapshot.invalid and not (despite_maintenance and POLICY in paths):
         raise Refused("invalid", f"{POLICY} is invalid: run `totemctl service maintenance off` first")

@@ -15,7 +15,7 @@ from totemd.ha.admin.settings import applied, needs_inquiry, validate, validate_
 from totemd.ha.core.model.definitions import Definition, same_resources
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS
-from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary
+from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import written_settings
 from totemd.ha.settings import BLANK, DEFAULTS, SETTINGS, canonical, settings_of
@@ -152,7 +152,7 @@ class FilePlan:
         warnings = {*self._services[name].acknowledged, *filter(is_momentary, before)}
         if UNFENCED_DISK in warnings:
             warnings.remove(UNFENCED_DISK)
-            warnings.update(warning for warning in before if warning.startswith(f"{MOUNT}:"))
+            warnings.update(warning for warning in before if kind_of(warning) == MOUNT)
             warnings.update(storage.mount_warnings(self.view, name, new, self._answers.get(name, {})))
         return tuple(sorted(warnings))
 

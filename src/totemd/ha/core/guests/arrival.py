@@ -5,7 +5,6 @@ from typing import Final
 from totemd.ha.core.local.incidents import Incidents
 from totemd.ha.core.local.local_copy import LocalCopy
 from totemd.ha.core.local.situation import Process, Situation
-from totemd.ha.core.placing.eligibility import DRAINED
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ownership.migration import NO_MIGRATION, Ending, Migration, Phase
@@ -29,7 +28,7 @@ def resuming(migration: Migration) -> Migration:
 def _has_rescuer(situation: Situation, placement: Placement) -> bool:
     """Return whether a host that stays up may run the service."""
     staying = placement.sightings.fitness.keys() - situation.going_hosts
-    return any(placement.eligibility.ban(nodeid) in ("", DRAINED) for nodeid in staying)
+    return any(placement.eligibility.is_allowed(nodeid) for nodeid in staying)
 
 
 class Arrival:
@@ -110,11 +109,7 @@ class Arrival:
         definition = placement.definition
         is_held_back = situation.is_ending or situation.maintenance or definition.maintenance
         is_unclaimed = is_held_back or not (definition.started and placement.eligibility.candidates)
-        return (
-            is_unclaimed
-            and placement.eligibility.ban(self._me.nodeid) in ("", DRAINED)
-            and not placement.eligibility.pins
-        )
+        return is_unclaimed and placement.eligibility.is_allowed(self._me.nodeid) and not placement.eligibility.pins
 
     def _must_take_back(self, situation: Situation, placement: Placement) -> bool:
         """Return whether this is a drained source, without which the guests would stay paused."""
@@ -122,7 +117,7 @@ class Arrival:
         definition = placement.definition
         if (
             self.migration.source != nodeid
-            or placement.eligibility.ban(nodeid) != DRAINED
+            or not placement.eligibility.is_only_drained(nodeid)
             or placement.eligibility.pins
         ):
             return False

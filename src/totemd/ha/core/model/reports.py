@@ -5,6 +5,7 @@ from typing import Final
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.observation import UNEXAMINED, Ability, Activity
 from totemd.ha.core.model.templates import payload_of
+from totemd.ha.core.model.warning_kinds import kind_of
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.releases import PREVIOUS, Release, release_of
@@ -34,7 +35,7 @@ class Caveat:
 
     @property
     def kind(self) -> str:
-        return self.id.partition(":")[0]
+        return kind_of(self.id)
 
 
 @record

@@ -75,6 +75,8 @@ class Snapshot:
         self.fence_devices: dict[NodeId, FenceDevice] = {}
         self.invalid: dict[str, str] = {}
         """An error message for each file that failed to parse or validate, by path."""
+        self.exposed: set[str] = set()
+        """The invalid files that were not read, because users other than root can write them. Commands fill it in."""
         self._users: dict[str, str] = {}
         self._files: dict[str, ParsedFile] = {}
         known = previous._files if previous else {}

@@ -51,6 +51,11 @@ NOT_EXAMINED: Final = "not-examined"
 FOLLOWED_CHECK: Final = "followed-check"
 
 
+def kind_of(warning: str) -> str:
+    """Return the kind in a warning's id. Only acknowledgements and the forms of release 0.5.0 have a bare id."""
+    return warning.partition(":")[0]
+
+
 def is_momentary(warning: str) -> bool:
     """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
-    return warning.partition(":")[0] in (UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK)
+    return kind_of(warning) in (UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK)

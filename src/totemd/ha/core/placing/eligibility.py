@@ -58,10 +58,18 @@ class Eligibility:
 
     # What rules a node out
 
+    def is_allowed(self, nodeid: NodeId) -> bool:
+        """Return whether the service's definition lets it run on a node."""
+        allow = self._definition.allow
+        return not allow or nodeid in allow
+
+    def is_only_drained(self, nodeid: NodeId) -> bool:
+        """Return whether, of all settings, only its drain keeps the service off a node."""
+        return self.is_allowed(nodeid) and nodeid in self._drained
+
     def ban(self, nodeid: NodeId) -> str:
         """Return why an administrator's settings keep the service off a node, or "" if they do not."""
-        allow = self._definition.allow
-        if allow and nodeid not in allow:
+        if not self.is_allowed(nodeid):
             return "the node is not one of the service's allowed nodes"
         if nodeid in self._drained:
             return DRAINED
