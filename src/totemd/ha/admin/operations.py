@@ -40,7 +40,7 @@ from totemd.ha.admin.requests import (
     successor,
     why_pending,
 )
-from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, STRAY_COPY, UNFENCED_DISK, UNOBSERVED, kind_of
 from totemd.ha.core.placing.balance import is_movable, rebalance
