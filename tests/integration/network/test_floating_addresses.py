@@ -15,6 +15,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.runner import address_removal, addresses
 from totemd.ha.runner.address_removal import marked, marker_path, remove_floating
@@ -415,7 +416,7 @@ async def test_a_link_without_ethernet_arp_gives_a_warning(lan, network, interfa
     ip(lan.owner, "link set eth0 arp off")
     assessment = await network.assess(FOREIGN, interface, ())
     group = added(network, FOREIGN, interface)
-    assert assessment == Assessment(warnings=group.warnings)
+    assert assessment == Assessment(warnings=as_caveats(group.warnings))
     assert [warning.id for warning in group.warnings] == [f"unannounced:{one}" for one in group.ips]
 
 
