@@ -114,8 +114,10 @@ def test_an_owner_keeps_its_promises_and_the_service_returns(seed):
         events = [*draw.sample(FAULTS, 2), *draw.sample(REQUESTS, 2)]
         draw.shuffle(events)
         for number, event in enumerate(events, first):
-            disturb(cluster, cluster.nodes[cluster.record.owner.nodeid], event, number)
-            cluster.run(draw.choice([0.1, 0.9, 2.5, 12]), draw.randint(1, 4))
+            owner = cluster.record.owner.nodeid
+            for nodeid in sorted({owner, draw.choice([owner, owner % 3 + 1]) if event in FAULTS else owner}):
+                disturb(cluster, cluster.nodes[nodeid], event, number)
+            cluster.run(draw.choice([0.1, 0.9, 2.5, 12] * 2 + [5 * 3600]), draw.randint(1, 4))
         heal(cluster, first + 9)
         cluster.run(9, 12)
         assert sorted(node.condition for node in cluster.nodes.values()) == [State.RUNNING, *[State.STOPPED] * 2]

@@ -47,9 +47,12 @@ def test_no_order_of_events_leaves_the_table_or_keeps_the_service_down(seed):
     draw, (cluster, _) = random.Random(seed), running(2)
     for request in range(1, 150):
         node = cluster.nodes[draw.choice([cluster.record.owner.nodeid, draw.randint(1, 3)])]
-        node.is_slow, event = draw.random() < 0.7, draw.randrange(12)
+        event = draw.randrange(12)
+        for workload in node.workloads.values():
+            workload.is_slow = draw.random() < 0.7
         if event < 7:
-            node.condition = draw.choice(next_conditions(node))
+            workload = draw.choice([node, node, node.workloads["s1"]])
+            workload.condition = draw.choice(next_conditions(workload))
         elif event == 7:
             node.has_store, node.term = draw.random() < 0.8, draw.choice(["", *[f"t{request}"] * 4])
         elif event == 8:
@@ -66,14 +69,18 @@ def test_no_order_of_events_leaves_the_table_or_keeps_the_service_down(seed):
                 {"resources": Resources((f"u{request}.service",)), "revision": request + 1},
             ]
             cluster.change(request=request, **draw.choice(changes))
-        cluster.run(draw.choice([0.1, 1, 6]), draw.randint(1, 4))
+        cluster.run(draw.choice([0.1, 1, 6] * 4 + [2 * 3600, 30 * 3600]), draw.randint(1, 4))
     for node in cluster.nodes.values():
-        node.has_store, node.term, node.is_slow = True, "last", False
-        if node.condition in (State.STOPPING, State.BLOCKED, State.PAUSED):
-            node.condition = State.RUNNING if node.condition is State.PAUSED else State.STOPPED
+        node.has_store, node.term = True, "last"
+        for workload in node.workloads.values():
+            workload.is_slow = False
+            if workload.condition in (State.STOPPING, State.BLOCKED, State.PAUSED):
+                workload.condition = State.RUNNING if workload.condition is State.PAUSED else State.STOPPED
     cluster.change(request=1000, started=True, maintenance=False, target=0)
     cluster.run(80, 80)
-    assert sorted(node.condition.value for node in cluster.nodes.values()) == ["running", "stopped", "stopped"]
+    for name in ("web", "s1"):
+        conditions = [node.workloads[name].condition.value for node in cluster.nodes.values()]
+        assert sorted(conditions) == ["running", "stopped", "stopped"]
 
 
 @pytest.mark.parametrize("is_halted", [False, True])
