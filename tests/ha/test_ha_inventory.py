@@ -9,7 +9,7 @@ import trio
 from unit_models import make_unit
 
 from totemd.ha import host_files
-from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.runner import inventory as inventory_module
 from totemd.ha.runner.inventory import Inventory
 
@@ -234,3 +234,39 @@ async def test_a_guard_is_written_once_the_disk_has_space_again(host, monkeypatc
     scans = host.subscriber.rescoped.call_count
     await trio.sleep(60)
     assert host.subscriber.rescoped.call_count == scans
+
+
+@pytest.mark.parametrize("taker", ["a", "c"])
+@pytest.mark.parametrize("fate", ["removed", "other units", "stopping", "unreadable", "unchanged"])
+async def test_a_unit_passes_to_another_service_only_after_its_stop(crowd, taker, fate):
+    """OWN-38. A listing takes a dependency from a service that goes on running, as it does on the other hosts."""
+
+    def scope(name):
+        return crowd.subscribers[name].rescoped.call_args.args[0]
+
+    crowd.answers.set()
+    crowd.properties["b.service"] = {"Wants": [f"{taker}.service"]}
+    crowd.subscribe("bz")
+    await crowd.finish()
+    giver = crowd.subscribers["b"]
+    giver.started_units = tuple(scope("b").members)
+    giver.is_stopping = fate == "stopping"
+    crowd.subscribe(taker)
+    definitions = {name: Definition(one.resources) for name, one in crowd.subscribers.items()}
+    if fate in ("removed", "unreadable"):
+        del definitions["b"]
+    elif fate == "other units":
+        definitions["b"] = Definition(Resources(("d.service",)))
+    crowd.inventory.set_definitions(definitions)
+    crowd.inventory.set_unreadable({"b"} if fate == "unreadable" else ())
+    await crowd.finish()
+
+    unit = f"{taker}.service"
+    is_ending = fate not in ("unreadable", "unchanged")
+    assert scope(taker).awaited == ({unit: "b"} if is_ending else {})
+    assert crowd.guarded()[unit] == ("b" if is_ending else taker)
+    assert (unit in scope("b").members) == is_ending
+    giver.started_units = ()
+    crowd.inventory.forget(())
+    await crowd.finish()
+    assert (scope(taker).awaited, crowd.guarded()[unit]) == ({}, taker)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from unit_models import REVERSE, describer, make_unit
 
 from totemd.ha.core.model.definitions import Resources
-from totemd.ha.runner.scope import Request, resolve
+from totemd.ha.runner.scope import Request, note_awaited, resolve
 
 OWN = [*(f"{letter}.service" for letter in "abcde"), "srv-a.mount", "srv-b.mount", "group.target"]
 HOST = ["multi-user.target", "ssh.service", "dbus.service", "systemd-networkd.service"]
@@ -108,3 +108,26 @@ def test_a_restart_keeps_all_mounts_or_nothing_and_no_binding_is_circular(edges,
     for one, kind, other in edges:
         assert not (kind in ("Requires", "PartOf") and one in kept and other in scope.members.keys() - kept)
         assert not (kind == "Requires" and one in scope.bindings.get(other, ()))
+
+
+@given(graphs, st.permutations(OWN[:5]), st.lists(st.sampled_from(OWN), min_size=2, max_size=2, unique=True), st.data())
+def test_ending_services_keep_their_units_and_the_next_ones_know_it(edges, names, later_units, data):
+    """OWN-38, for two services that end and two that follow, in any rank."""
+    former = [Request(f"old-{name}", Resources((name,))) for name in names[:2]]
+    later = [Request(f"new-{name}", Resources((name,))) for name in later_units]
+    before = trio.run(resolve, former, describer(edges))
+    ending = [Request(one.name, one.resources, (), tuple(before[one.name].members), is_ending=True) for one in former]
+    requests = data.draw(st.permutations(ending + later))
+    here = trio.run(resolve, requests, describer(edges))
+    elsewhere = trio.run(resolve, [one for one in requests if one in later], describer(edges))
+    note_awaited(requests, here, elsewhere)
+
+    members = [unit for scope in here.values() for unit in scope.members]
+    assert len(members) == len(set(members))
+    for one in ending:
+        assert here[one.name].members.keys() >= set(one.started)
+        assert not here[one.name].awaited
+    for one in later:
+        wanted = elsewhere[one.name].members
+        kept = {unit: other.name for other in ending for unit in here[other.name].members if unit in wanted}
+        assert here[one.name].awaited == kept

@@ -85,6 +85,7 @@ from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.lifecycle.leaving import Leaving
 from totemd.ha.core.lifecycle.operation import Operation
 from totemd.ha.core.lifecycle.service import Service
+from totemd.ha.core.lifecycle.waits import StopWait
 from totemd.ha.core.node.daemon_restart import DaemonRestart
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.node.shutdown import Shutdown as RunnerShutdown
@@ -1533,6 +1534,14 @@ MUTATIONS = (
         " and not is_in_doubt",
         "",
         "unseen-copy",
+    ),
+    _ownership(
+        "a stop that is stuck is awaited for good (OWN-39)",
+        StopWait.step,
+        "context.copy.kill_at(until)",
+        "pass",
+        "stuck-stop",
+        "every wait ends",
     ),
     _ownership(
         "a going node waits for nobody (OWN-19)",

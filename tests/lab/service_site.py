@@ -145,6 +145,7 @@ class FakeWorkload:
 
     def stop(self, purpose):
         self.condition, self.wanted, self.stops = State.STOPPING, False, self.stops + 1
+        self.stop_ends_by = clock() + 3600
 
     def configure(self, definition):
         self.follows = definition.follow

@@ -90,7 +90,7 @@ CORES = {
     "ha": Core(
         "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py ha/runner/watches/reading.py"
         " ha/storage/counters.py ha/runner/watches/stall_watch.py"
-        " node/going.py client/_contending.py",
+        " ha/runner/patience.py node/going.py client/_contending.py",
         "ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
         " admin/test_admin_service_nodes.py firewall",
         "client/test_client_election.py",

@@ -430,6 +430,11 @@ class Ownership:
         """Whether a write has failed, and the record could not be read since."""
         return self._read_at < self._failed_at
 
+    @property
+    def locked_until(self) -> float:
+        """When the record's intent to fence can no longer take effect."""
+        return self._locked_until
+
     def is_locked(self, now: float) -> bool:
         """Return whether the record has an intent to fence that may still take effect (OWN-24)."""
         return now < self._locked_until

@@ -17,6 +17,7 @@ from totemd.ha.core.model.definitions import Definition, Policy, Resources
 from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.observation import (
     CLEAR,
+    UNEXAMINED,
     Observation,
     combine,
     maybe_present,
@@ -55,6 +56,7 @@ class Workload:
     started_versions = ()
     condition = State.STOPPED
     deadline = inf
+    stop_ends_by = 1e9
     token = overdue_s = 0
 
     def __init__(self, node, name):
@@ -67,6 +69,8 @@ class Workload:
 
     @property
     def observation(self):
+        if self.condition is State.UNKNOWN:
+            return UNEXAMINED
         parts = CLEAR if self.condition is State.STOPPED else present(self.detail)
         if self.unconfirmed:
             parts = unseen(self.unconfirmed, parts)

@@ -92,6 +92,10 @@ class Workload(Protocol):
         """For each resource agent, by name, the version of its file at its last start on this host; 0 if none."""
 
     @property
+    def stop_ends_by(self) -> float:
+        """While STOPPING, when the stop will have ended or reached its next step. It moves without a notice."""
+
+    @property
     def overdue_s(self) -> float:
         """For how long after its deadline the service may have been active, before it last became STOPPED."""
 

@@ -48,3 +48,9 @@ class Stopwatch:
     def reached(self, seconds: float) -> bool:
         """Return whether it has run for this long. If it will have, ask for a step at that time."""
         return self._timer.elapsed(self._since, seconds)
+
+    def reaches_at(self, seconds: float) -> float:
+        """Return when it will have run for this long. One that stands still would begin now."""
+        if self._since is None:
+            return self._timer.now + seconds
+        return self._since + seconds

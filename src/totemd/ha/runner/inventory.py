@@ -12,13 +12,13 @@ import trio
 
 from totemd.files import MOUNT_UNIT
 from totemd.ha import host_files
-from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.definitions import Definition, Resources, same_resources
 from totemd.ha.core.model.inquiries import Neighbour
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.pacing import Pacer
-from totemd.ha.runner.scope import Request, Role, Scope, resolve
+from totemd.ha.runner.scope import Request, Role, Scope, note_awaited, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import PROBE, Unit, is_manageable, template_of
 from totemd.ha.runner.watches.shared_mount import SharedMount
@@ -77,6 +77,10 @@ class Subscriber(Protocol):
     @property
     def started_units(self) -> Collection[str]: ...
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a stop is under way, or has failed."""
+
     def rescoped(self, scope: Scope) -> None:
         """Take the service's current scope. Its units are guarded, unless it reports a problem."""
 
@@ -97,6 +101,8 @@ class Inventory:
         self._complain = complain
         self._subscribers: dict[str, Subscriber] = {}
         self._unreadable: Collection[str] | None = None
+        self._definitions: Mapping[str, Definition] = {}
+        """The valid definitions. A service that is active here may still have other units, or no definition."""
         self._scopes: dict[str, Scope] = {}
         self._confirmed: dict[str, Scope] = {}
         """The scopes that nothing has outdated. A scan that is overtaken by a change fills a discarded dict."""
@@ -168,6 +174,12 @@ class Inventory:
         if names != self._unreadable:
             self._unreadable = names
             self.forget(())
+
+    def set_definitions(self, definitions: Mapping[str, Definition]) -> None:
+        """Take the definitions by which the other hosts give out the units."""
+        if not self._definitions.keys() <= definitions.keys():
+            self.forget(())
+        self._definitions = definitions
 
     def forget(self, units: Collection[str]) -> None:
         """Scan again, and ask systemd anew about these units."""
@@ -308,7 +320,7 @@ class Inventory:
             if self._reload_refused:
                 self._must_reload = True
                 self.forget(())
-            elif self._owes_writes:
+            elif self._owes_writes or any(scope.awaited for scope in self._scopes.values()):
                 self._ask_again(())
 
     async def _compare_files(self) -> None:
@@ -334,7 +346,37 @@ class Inventory:
     async def _requests(self) -> list[Request]:
         guarded = await self._guarded()
         ranked = sorted(self._subscribers.items(), key=lambda item: (item[1].revision, item[0]))
-        return [Request(name, one.resources, guarded.get(name, ()), one.started_units) for name, one in ranked]
+        return [
+            Request(name, one.resources, guarded.get(name, ()), one.started_units, self._is_ending(name))
+            for name, one in ranked
+        ]
+
+    def _defined_resources(self, name: str) -> Resources | None:
+        """Return what a subscriber consists of on a host where it is stopped; None if it has been removed."""
+        if name in self._definitions:
+            return self._definitions[name].resources
+        if name in (self._unreadable or ()):
+            return self._subscribers[name].resources
+        return None
+
+    def _is_ending(self, name: str) -> bool:
+        subscriber = self._subscribers[name]
+        if not subscriber.started_units:
+            return False
+        defined = self._defined_resources(name)
+        return subscriber.is_stopping or defined is None or not same_resources(defined, subscriber.resources)
+
+    async def _resolve_all(self, requests: list[Request]) -> dict[str, Scope]:
+        """Like `_resolve`, for all subscribers. Also find the units that one of them has yet to pass on (OWN-38)."""
+        if not any(request.is_ending for request in requests):
+            return await self._resolve(requests)
+        defined = []
+        for request in requests:
+            if resources := self._defined_resources(request.name):
+                defined.append(Request(request.name, resources, request.guarded))
+        scopes = await self._resolve(requests)
+        note_awaited(requests, scopes, await resolve(defined, self.describe))
+        return scopes
 
     async def _resolve(self, requests: list[Request]) -> dict[str, Scope]:
         scopes = await resolve(requests, self.describe)
@@ -364,7 +406,7 @@ class Inventory:
             confirmed = self._confirmed
             requests = await self._requests()
             subscribers = dict(self._subscribers)
-            scopes = await self._resolve(requests)
+            scopes = await self._resolve_all(requests)
             if await self._write_guards(scopes):
                 continue
             is_stale = _is_stale(scopes)
@@ -443,7 +485,7 @@ class Inventory:
                 continue
             previous = self._scopes.get(name)
             # Only the whole scan finds what two services have in common.
-            has_findings = previous is not None and bool(previous.caveats or previous.conflicts)
+            has_findings = previous is not None and bool(previous.caveats or previous.conflicts or previous.awaited)
             is_inherited = previous is None and bool(request.started) and scope.members.keys() == set(request.started)
             if _stands_alone(request, scope, first_listers, installed) and not has_findings:
                 confirmed[name] = scope

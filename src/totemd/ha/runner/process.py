@@ -450,6 +450,7 @@ class RunnerProcess:
         self._stamps.observe(files)
         self._runner.observe(self._snapshot, read_at, now)
         assert not self._prepared
+        self._inventory.set_definitions(self._snapshot.definitions)
         self._inventory.set_unreadable({path.removeprefix(f"{DEFINITIONS}/") for path in self._snapshot.invalid})
         self._wake()
 

@@ -4,7 +4,7 @@ docs/service-units.md states the rules. This module does no IO of its own.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import TypeAlias
 
@@ -50,6 +50,8 @@ class Request:
     """The units that have the service's drop-in now."""
     started: Collection[str] = ()
     """The units that have belonged to the service since it became active on this host."""
+    is_ending: bool = False
+    """Whether it is stopping, or has lost the definition under which it has started. It then keeps those units."""
 
 
 class Scope:
@@ -68,6 +70,8 @@ class Scope:
         self.problems: list[str] = []
         self.caveats: list[Condition] = []
         self.has_former_members = False
+        self.awaited: dict[str, str] = {}
+        """The units that it has on other hosts, but that an ending service keeps here, each with that service."""
         self.ties: set[str] = set()
         """The unlisted units that the search has met. It matters whether another service has them."""
         self.storage: set[str] = set()
@@ -147,16 +151,31 @@ def _brought(unit: Unit) -> tuple[str, ...]:
 async def resolve(requests: Sequence[Request], describe: Describe) -> dict[str, Scope]:
     """Return each service's scope. No unit is in two of them.
 
-    A listing wins over membership, and that over a dependency. Among equal claims, the earlier request wins.
+    A service that is ending keeps what it has started (OWN-38). Otherwise a listing wins over membership, and that
+    over a dependency. Among equal claims, the earlier request wins.
     """
     owners: dict[str, Scope] = {}
     names: dict[Scope, str] = {}
     searches = [_Search(request, describe, owners, names) for request in requests]
+    for search in searches:
+        search.reserve()
     for step in (_Search.add_listed, _Search.add_attached, _Search.add_pulled, _Search.finish):
         for search in searches:
             await step(search)
     _note_common_disks(names)
     return {name: scope for scope, name in names.items()}
+
+
+def note_awaited(requests: Iterable[Request], scopes: Mapping[str, Scope], elsewhere: Mapping[str, Scope]) -> None:
+    """Set `awaited` in the scopes of these requests. `elsewhere` has the scopes on a host where nothing is ending."""
+    keepers = {}
+    for request in requests:
+        if request.is_ending:
+            keepers.update(dict.fromkeys(scopes[request.name].members, request.name))
+    for name, scope in elsewhere.items():
+        for unit in scope.members:
+            if keepers.get(unit, name) != name:
+                scopes[name].awaited[unit] = keepers[unit]
 
 
 def _note_common_disks(names: dict[Scope, str]) -> None:
@@ -189,8 +208,19 @@ class _Search:
         self._to_pull: deque[Unit] = deque()
         names[self._scope] = request.name
 
+    def reserve(self) -> None:
+        """Keep the other searches from the units of an ending service. This one adds them as usual."""
+        if self._request.is_ending:
+            for name in self._request.started:
+                self._owners.setdefault(name, self._scope)
+
+    def _is_taken(self, name: str) -> bool:
+        """Return whether a unit is a part of this service already, or is another's."""
+        is_own = name in self._members or name in self._scope.also_guarded
+        return is_own or self._owners.get(name, self._scope) is not self._scope
+
     def _add(self, unit: Unit, origin: str) -> None:
-        assert unit.name not in self._owners
+        assert not self._is_taken(unit.name)
         self._owners[unit.name] = self._scope
         self._members[unit.name] = Member(unit, origin)
         self._to_attach.append(unit)
@@ -211,7 +241,7 @@ class _Search:
             unit = await self._describe(name)
             if unit.vital == "the cluster":
                 scope.problems.append(f"{name} is another name of {unit.name}, which must run on every node")
-            elif unit.name not in self._owners:
+            elif not self._is_taken(unit.name):
                 self._add(unit, "" if name == unit.name else f"the real name of {name}")
                 scope.listed.append(unit.name)
             elif unit.name not in self._members:
@@ -229,7 +259,7 @@ class _Search:
                 ("activates", [*member.triggered_by, *(unit.name for unit in known if member.name in unit.triggers)]),
             ):
                 for unit in await self._candidates(names):
-                    if unit.name in self._owners:
+                    if self._is_taken(unit.name):
                         self._note_overlap(member, unit)
                     elif await self._host_relies_on(unit):
                         self._note_left_alone(unit, f"{member.name} is tied to", "the host relies on it")
@@ -246,7 +276,7 @@ class _Search:
             for unit in await self._candidates((*member.pulls, *member.successors, *makers)):
                 if unit.name in self._members:
                     continue
-                if unit.name in self._owners:
+                if self._is_taken(unit.name):
                     self._note_overlap(member, unit)
                 elif not unit.loaded:
                     if unit.name in member.requires and member.name in self._scope.listed:
@@ -320,7 +350,7 @@ class _Search:
             unit = await self._describe(name)
             if unit.is_template and name not in request.started:
                 scope.also_guarded[name] = unit
-            elif unit.name not in self._owners and unit.name not in self._shared:
+            elif not self._is_taken(unit.name) and unit.name not in self._shared:
                 self._add(unit, "was part of the service")
                 scope.has_former_members = True
                 if missing and not unit.triggered_by:

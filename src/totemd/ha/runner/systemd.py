@@ -113,7 +113,8 @@ class Systemd:
         return state
 
     def unwatch(self, name: str, state: UnitState) -> None:
-        """Undo `watch`."""
+        """Undo `watch`. No news will reach the state, so it shows nothing that is worth waiting for."""
+        state.update("inactive", "unwatched", has_job=False)
         self._watched[_path(name)].remove(state)
         if not self._watched[_path(name)]:
             del self._watched[_path(name)]

@@ -19,6 +19,7 @@ from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
+from totemd.ha.runner.patience import Patience
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.supervisors.watch import Supervised, unguarded
 from totemd.ha.runner.systemd import Systemd, UnitState
@@ -31,6 +32,8 @@ from totemd.record import replace
 
 KILL_WAIT_S: Final = 3.0
 """How long killed processes may take to end. After that, the stop has failed."""
+SELF_TIMED_MAX_S: Final = 86400.0
+"""The limit of a step of a stop that systemd times. A unit can extend its timeout again and again."""
 RECHECK_S: Final = 1.0
 _EXIT_POLL_S: Final = 0.05
 _AT_ONCE: Final = "ignore-dependencies"
@@ -45,6 +48,7 @@ class UnitGroup:
         self.states: dict[str, UnitState] = {}
         self.escaped: dict[str, dict[int, int]] = {}
         """By unit, the processes that were last seen outside its cgroup, with their start times."""
+        self.patience = Patience()
         self._woken = trio.Event()
         self.payloads = Payloads(systemd, self.wake)
         self.supervised = Supervised(self._is_up, self.wake)
@@ -53,7 +57,7 @@ class UnitGroup:
         return name in self.states and self.states[name].is_up
 
     def follow(self, scope: Scope) -> None:
-        """Replace the scope."""
+        """Replace the scope. A start or stop that is under way leaves the units alone that are no longer in it."""
         names = [name for name, member in scope.members.items() if not member.unit.is_template]
         for name in self.states.keys() - names:
             self._systemd.unwatch(name, self.states[name])
@@ -87,7 +91,9 @@ class UnitGroup:
         await self._wait_until(lambda: True)
 
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        """Wait for the units' states. The caller limits that in a stop, and the core in a start. Raises Silent."""
         while not (await self.refresh() and is_done()):
+            self.patience.allow()
             if self._systemd.silent_s > SILENCE_MAX_S:
                 raise Silent(SILENT)
             await self.wait(RECHECK_S)
@@ -100,16 +106,18 @@ class UnitGroup:
         for state in self.states.values():
             state.forget()
         for name in self.scope.start_order:
-            if name in kept and self.scope.members[name].unit.is_task:
+            if name not in self.states or (name in kept and self.scope.members[name].unit.is_task):
                 continue
             await self._guard_payloads(name)
             brought = self.states.keys() & self.scope.reach([name], lambda unit: unit.pulls)
             await self.supervised.refuse_second_copy(other for other in brought if self.states[other].is_down)
             await before_next()
+            if name not in self.states:
+                continue
             # systemd refuses to start the socket of a service that is running already.
             with suppress(Silent if name in self.scope.listed else OSError):
                 await self._systemd.start(name)
-            await self._wait_until(lambda: not any(self.states[one].has_job for one in self._watched()))
+            await self._wait_until(lambda: not self._has_job(self._watched()))
             if name in self.scope.listed and self.states[name].job_failure:
                 return
         await before_next()
@@ -121,19 +129,22 @@ class UnitGroup:
             state.forget()
         needed = self.scope.reach(self.scope.start_order, lambda unit: unit.pulls) & self.states.keys()
         for name in [unit.name for unit in reversed(self.scope.stop_order()) if unit.name in needed]:
-            if not self.states[name].is_down:
+            if name not in self.states or not self.states[name].is_down:
                 continue
             await self.supervised.guard()
             await self.supervised.refuse_second_copy([name])
             await before_next()
             await self._systemd.start(name, _AT_ONCE)
             await self._wait_for_job(name)
-            if self.states[name].job_failure:
+            if name in self.states and self.states[name].job_failure:
                 raise OSError(await self.describe_failure(name))
         await before_next()
 
     async def _wait_for_job(self, name: str) -> None:
-        await self._wait_until(lambda: not self.states[name].has_job)
+        await self._wait_until(lambda: not self._has_job([name]))
+
+    def _has_job(self, names: Iterable[str]) -> bool:
+        return any(self.states[name].has_job for name in names if name in self.states)
 
     async def _guard_payloads(self, name: str) -> None:
         """Claim what a unit's start will hand to other supervisors, which remember it from their first moment."""
@@ -148,7 +159,7 @@ class UnitGroup:
             return
         for unit in storage:
             await self._systemd.start(unit.name)
-            await self._wait_until(lambda: not any(self.states[other].has_job for other in earlier))
+            await self._wait_until(lambda: not self._has_job(earlier))
             if not self._is_up(unit.name):
                 break
         await self.supervised.guard()
@@ -232,11 +243,13 @@ class UnitGroup:
         if unit.name in self.payloads.units:
             # The unit may have failed or never have run, and later units may have to wait for its payload.
             # An agent has its own timeout.
-            with trio.move_on_after(limit_s if unit.is_device else inf):
-                await self._wait_until(lambda: not self.payloads.clean_up({unit.name: self.states[unit.name]}))
+            states = {unit.name: self.states[unit.name]}
+            with trio.move_on_after(limit_s if unit.is_device else SELF_TIMED_MAX_S):
+                await self._wait_until(lambda: not self.payloads.clean_up(states))
+        self.patience.allow(guest_limit_s)
         await self.supervised.stop(unit.name, guest_limit_s)
         # Leftover processes could keep a later unit, such as a mount, from stopping.
-        if unit.kind == "service":
+        if unit.kind == "service" and unit.name in self.scope.members:
             with SHORTAGES.tolerated():
                 cgroups.kill_together(
                     pid
@@ -250,7 +263,7 @@ class UnitGroup:
     async def finish_starts(self, names: Iterable[str]) -> None:
         """Wait until none of these units is starting, for as long as their own timeouts allow."""
         if states := [self.states[name] for name in names]:
-            with suppress(Silent):
+            with suppress(Silent), trio.move_on_after(SELF_TIMED_MAX_S):
                 await self._wait_until(lambda: all(state.active != "activating" for state in states))
 
     async def _stop_unit(self, unit: Unit, state: UnitState, limit_s: float) -> None:
@@ -266,14 +279,20 @@ class UnitGroup:
         await self._request_stop(unit, state, _AT_ONCE, limit_s)
 
     async def _request_stop(self, unit: Unit, state: UnitState, mode: str, limit_s: float) -> None:
+        if unit.name not in self.states:
+            return
         self._systemd.stop(unit.name, mode)
-        until = clock() + limit_s
+        began = clock()
 
         def is_over() -> bool:
-            times_itself = unit.has_stop_timeout and state.active == "deactivating"
-            return not state.has_job or (clock() >= until and not times_itself)
+            if not state.has_job:
+                return True
+            # A reload can take the timeout away.
+            times_itself = self.scope.members[unit.name].unit.has_stop_timeout and state.active == "deactivating"
+            return clock() >= began + (SELF_TIMED_MAX_S if times_itself else limit_s)
 
         while True:
+            self.patience.allow()
             await self._wait_until(lambda: is_over() or (state.is_up and mode != _AT_ONCE))
             # A shutdown may begin while the job waits for its turn.
             if is_over() or (await self._systemd.is_shutting_down() and state.is_up):
@@ -327,6 +346,11 @@ class UnitGroup:
         units = await self._observe_units(kept)
         units = combine(units, await self.supervised.observe(kept))
         return combine(units, *(seen for name, seen in self.payloads.look().items() if name not in kept))
+
+    def suspicion(self) -> Observation:
+        """Return why a stopped service may be active here all the same."""
+        awaited = (f"{name} has yet to stop as a part of service {other}" for name, other in self.scope.awaited.items())
+        return combine(self.supervised.suspicion(), *map(maybe_present, awaited))
 
     async def _observe_units(self, kept: Collection[str]) -> Observation:
         unkillable = self.needing_stop_command()

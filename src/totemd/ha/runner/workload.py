@@ -110,6 +110,10 @@ class SystemdWorkload:
         return self._overseer.abandoned
 
     @property
+    def stop_ends_by(self) -> float:
+        return self._parts.units.patience.ends_by
+
+    @property
     def lacks_mount(self) -> bool:
         return self._parts.mount_need.is_lacking
 
@@ -162,6 +166,7 @@ class SystemdWorkload:
         if is_alive or self.condition is not State.HALTED:
             stopper.may_refuse = is_moving
             environment.mark_moving(is_moving=is_moving)
+        self._parts.units.patience.begin()
         self._interrupt(State.STOPPING)
         self._parts.presence.close_guards()
         self._kill_if_stalled()
@@ -241,6 +246,10 @@ class SystemdWorkload:
     @property
     def started_units(self) -> Collection[str]:
         return self._parts.presence.recorded.units
+
+    @property
+    def is_stopping(self) -> bool:
+        return self.condition in (State.STOPPING, State.BLOCKED)
 
     def rescoped(self, scope: Scope) -> None:
         parts = self._parts

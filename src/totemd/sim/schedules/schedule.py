@@ -215,6 +215,7 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "service_start": (False, 2),
     "service_stop": (False, 1),
     "service_remove": (False, 1),
+    "service_delete": (False, 1),
     "service_takeover": (False, 1),
     "service_erase": (False, 1),
     "service_policy": (False, 2),
@@ -253,6 +254,7 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "unit_blind": (True, 1),
     "unit_jam": (True, 1),
     "unit_slow": (True, 1),
+    "unit_stuck": (True, 1),
 }
 """The syntax of the schedule actions for highly available services, in the same format as ARGUMENTS.
 

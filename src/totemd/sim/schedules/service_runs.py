@@ -256,6 +256,54 @@ class ServiceRun:
                 self._fault(verb, self._owner, random.uniform(1.0, failover_s))
         return replace(self._schedule(self._now + failover_s + 1.0), locks=1)
 
+    def changing_definitions(self) -> Schedule:
+        """Return a schedule in which two services are edited or deleted during their starts and slow or stuck stops."""
+        random = self._random
+        calm_s = self._base.calm_s
+        for number in range(2):
+            self._define(number, self._owner)
+        self._now = BEGIN_S
+        while self._now < calm_s - 2 * BEGIN_S:
+            stop_s = random.choice((0.05, 1.0, 3.0))
+            is_stuck = random.random() < 0.4
+            for nodeid in self._nodes:
+                self._add("unit_slow", nodeid, stop_s)
+                self._add("unit_stuck", nodeid, HANDOVER_S * is_stuck)
+            for number in random.sample(range(2), random.randint(1, 2)):
+                self._begin_stop(number)
+                # The start follows the stop within a handover.
+                during_s = random.choice((random.uniform(0.1, 0.2 + stop_s), stop_s + random.uniform(0, HANDOVER_S)))
+                self._edit(number, after_s=during_s)
+            self._now += stop_s + random.uniform(2.0, 6.0)
+        return self._schedule(calm_s)
+
+    def _begin_stop(self, number: int) -> None:
+        match self._random.choice(("move", "restart", "stop", "crash")):
+            case "move":
+                self._add("service_start", 0, number, self._random.choice(self._nodes))
+            case "restart":
+                self._add("service_restart", 0, number)
+            case "stop":
+                self._add("service_stop", 0, number)
+                self._add("service_start", 0, number, 0, after_s=HANDOVER_S)
+            case _:
+                for nodeid in self._nodes:
+                    self._add("unit_crash", nodeid, number)
+
+    def _edit(self, number: int, *, after_s: float) -> None:
+        random = self._random
+        match random.choice(("replace", "replace", "delete", "delete", "follow", "freeze")):
+            case "replace":
+                self._define(number, random.choice(self._nodes), after_s=after_s)
+            case "delete":
+                self._add("service_delete", 0, number, after_s=after_s)
+                self._define(number, random.choice(self._nodes), after_s=after_s + random.uniform(0.6, 4.0))
+            case "follow":
+                self._add("service_follow", 0, number, after_s=after_s)
+            case _:
+                self._add("service_freeze", 0, number, after_s=after_s)
+                self._add("service_start", 0, number, 0, after_s=after_s + random.uniform(0.6, 4.0))
+
     def _blind_nodes(self, calm_s: float) -> None:
         random = Random(f"blind nodes {self._base.seed}")
         self._now = 0.0
@@ -430,4 +478,6 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
         return run.foreign_starts()
     if is_timed and seed % 5 == 1 and not quorum:
         return run.late_nodes()
+    if not is_timed and seed % 5 == 4:
+        return run.changing_definitions()
     return run.timed() if is_timed else run.mixed(node_faults=True)

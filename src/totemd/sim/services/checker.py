@@ -6,12 +6,16 @@
 - A node is not fenced after it has released its services.
 - A service whose stops fail costs at most one host.
 - Hosts that shut down leave each other the time to stop their services.
+- Each wait of a runner has a deadline, and ends there.
 """
 
+from collections.abc import Mapping
 from math import inf
+from typing import Final
 
+from totemd.ha.core.lifecycle.service import Service
 from totemd.ids import NodeId
-from totemd.ownership.rules import AUTOMATIC, OwnerRecord, Terms
+from totemd.ownership.rules import AUTOMATIC, FROZEN, OwnerRecord, Terms
 from totemd.ownership.states import State
 from totemd.sim.health import CLOCK_RATES
 from totemd.sim.host import CLOCK_GRAIN_S
@@ -19,6 +23,44 @@ from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.services.systemd import UNMANAGED
 from totemd.sim.simulation import Simulation
 from totemd.sim.trace import NETWORK
+
+LATE_POLLS_MAX: Final = 25
+"""Lateness is counted in a runner's polls, because one that hangs can end no wait."""
+_OWNER_WAITS: Final = (State.ASSIGNED, State.HALTED, State.STARTING, State.PAUSED)
+
+
+class WaitChecker:
+    """Checks that one runner leaves no service in a waiting state without a deadline, or beyond it."""
+
+    def __init__(self, sim: Simulation, nodeid: NodeId) -> None:
+        self._sim = sim
+        self._nodeid = nodeid
+        self._late_polls: dict[str, int] = {}
+
+    def polled(self, services: Mapping[str, Service], now: float, *, has_quorum: bool) -> None:
+        """Look at the services as the runner's last step has left them. `now` is on the host's clock."""
+        late = [name for name, service in services.items() if _is_late(service, now, has_quorum=has_quorum)]
+        self._late_polls = {name: self._late_polls.get(name, 0) + 1 for name in late}
+        for name, polls in self._late_polls.items():
+            if polls == LATE_POLLS_MAX:
+                service = services[name]
+                deadline = (
+                    f"after its deadline for {service.wait.awaited.name}" if service.wait else "without a deadline"
+                )
+                text = f"service {name} stays {service.state} on node {self._nodeid}, {deadline}"
+                self._sim.violated("every wait ends", "OWN-39", text)
+
+
+def _is_late(service: Service, now: float, *, has_quorum: bool) -> bool:
+    if not has_quorum and service.state is not State.STOPPING:
+        return False
+    if service.wait is not None:
+        return not now <= service.wait.until < inf
+    stored = service.ownership.record
+    is_managed = bool(service.ownership.token) and stored is not None and stored.terms.mode != FROZEN
+    # Maintenance holds from the moment it is read, which may be long before the record can say so.
+    is_managed = is_managed and service.ownership.unrecorded_since is None
+    return service.state is State.STOPPING or (is_managed and service.state in _OWNER_WAITS)
 
 
 class OwnerChecker:

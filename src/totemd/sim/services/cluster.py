@@ -13,6 +13,7 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     service_fencing S              S demands a power-off before a takeover, until the next service_add
     service_costs SECONDS          for SECONDS, at most one host may be reset or powered off
     service_remove S               delete S if it is stopped
+    service_delete S               delete the definition of S, whatever S is doing, as a user of the shared files can
     service_takeover S             if the node that ran S is powered off, let another node take over
     service_erase S                delete the shared file that records which node runs S
     service_policy ON NODE         turn maintenance on (1) or off (0), and drain NODE or none (0)
@@ -49,6 +50,7 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     agent_fail N SECONDS           they fail
     agent_late N SECONDS           they fail, but the device acts a little later
     unit_jam N SECONDS             no process can be stopped or killed for SECONDS
+    unit_stuck N SECONDS           a stop that begins within SECONDS gets nowhere, until the runner kills the service
     unit_slow N SECONDS            from now on a stop takes SECONDS unless the processes are killed
 """
 
@@ -93,6 +95,7 @@ _COMMANDS: Final[dict[str, Callable[..., None]]] = {
     "service_follow": Administrator.follow,
     "service_fencing": Administrator.demand_fencing,
     "service_remove": Administrator.remove,
+    "service_delete": Administrator.delete,
     "service_takeover": Administrator.take_over,
     "service_erase": Administrator.erase,
 }
@@ -312,6 +315,8 @@ class ServiceCluster:
                     workload.pause(seconds)
             case "unit_slow":
                 systemd.stop_s = seconds
+            case "unit_stuck":
+                systemd.stuck_until = until
             case "unit_jam":
                 systemd.jammed_until, self.checker.jammed_until[nodeid] = until, until + 2 * JOB_S
             case _:

@@ -145,6 +145,10 @@ class Administrator:
 
         self._change(plan)
 
+    def delete(self, name: str) -> None:
+        """Delete a service's definition without stopping it first."""
+        self._change(lambda snapshot: [Remove(f"{DEFINITIONS}/{name}")] if name in snapshot.definitions else [])
+
     def erase(self, name: str) -> None:
         """Delete the file that records which node owns a service, as an administrator might by mistake."""
         self._change(lambda snapshot: [Remove(f"{OWNERS}/{name}")] if name in snapshot.owners else [])

@@ -23,6 +23,8 @@ COPY_S: Final = 0.3, 2.0
 ANSWER_S: Final = 3.0
 """How long a command waits for a store, a runner or a QEMU."""
 OVERDUE_S: Final = COPY_S[1] + 4 * ANSWER_S
+LEAVE_S: Final = 3600.0
+"""The limit of a save or a migration."""
 
 
 class _Failure(Exception):
@@ -234,6 +236,7 @@ class GuestWorkload(SimulatedWorkload):
         self.purpose = purpose
         self.condition = State.STOPPING
         self._blocked_at = inf
+        self.stop_ends_by = self._systemd.now + LEAVE_S
         self._later(JOB_S, self._examine)
 
     def stop(self, purpose: Purpose) -> None:

@@ -26,7 +26,7 @@ from totemd.ownership.rules import Contender, Done, LeaseState, OwnerRecord
 from totemd.ownership.runners import RUNNER_ENTRY, RUNNERS
 from totemd.services.cpg import EndpointState
 from totemd.sim.process import Guest
-from totemd.sim.services.checker import OwnerChecker
+from totemd.sim.services.checker import OwnerChecker, WaitChecker
 from totemd.sim.services.fencing import FenceAgents
 from totemd.sim.services.files import is_writable, read
 from totemd.sim.services.systemd import SimulatedWorkload, Systemd
@@ -85,6 +85,7 @@ class SimulatedRunner:
         self._read_version = -1
         self._lease = LeaseState()
         self._step_at = inf
+        self._waits = WaitChecker(self._sim, self._me.nodeid)
         self._poll()
         self._watch()
 
@@ -189,7 +190,9 @@ class SimulatedRunner:
                 self._send_signals(life)
 
         def replied() -> None:
+            has_quorum = self._lease.present is not None
             self._lease = LeaseState(**reply)
+            self._waits.polled(self._core.services, self._systemd.now, has_quorum=has_quorum)
             self._core.polled(self._lease, sent_at, self._systemd.now)
             self._later(self._core.poll_s, self._poll, steps=False)
 

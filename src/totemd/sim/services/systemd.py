@@ -23,6 +23,8 @@ JOB_S: Final = 0.05
 """The time that systemd needs to examine, start or kill a unit."""
 STOP_TIMEOUT_S: Final = 1.0
 """A simulated stop or kill is reported as failed when it is overdue by this many seconds."""
+STOP_MARGIN_S: Final = 1.0
+"""What a simulated host adds to the time at which it expects the result of a stop."""
 RESTART_WAIT_S: Final = 2.0
 CHECK_S: Final = 0.2
 """The interval of a followed check."""
@@ -68,6 +70,8 @@ class Systemd:
         self.fails_until = self.jammed_until = self.check_fails_until = 0.0
         self.blind_until = 0.0
         """Until then, a look at a service that is not being supervised gives no answer."""
+        self.stuck_until = 0.0
+        """A stop that begins before then neither ends nor fails, unless the runner kills the service."""
         self.revives = False
         """Whether another supervisor starts at boot what was active when the power went."""
         self._remembered: list[str] = []
@@ -163,6 +167,7 @@ class SimulatedWorkload:
     lacks_mount = False
     started_versions = ()
     overdue_s = 0.0
+    stop_ends_by = 0.0
     transfer = Transfer()
     purpose: Purpose | None = None
 
@@ -290,18 +295,24 @@ class SimulatedWorkload:
         self._halts = purpose is Purpose.RESTART and self._starts % 2 == 1
         systemd, before = self._systemd, (self._starts, self._units.token)
         self.condition, self._blocked_at = State.STOPPING, systemd.now + systemd.stop_s + STOP_TIMEOUT_S
+        self.stop_ends_by = self._blocked_at + STOP_MARGIN_S
 
         def finish() -> None:
             if before == (self._starts, self._units.token) and not self._halts:
                 systemd.kill(self._name)
 
-        systemd.after(systemd.stop_s, finish)
+        if systemd.sim.now < systemd.stuck_until:
+            self._halts = False
+            self._blocked_at = inf
+        else:
+            systemd.after(systemd.stop_s, finish)
         self._later(JOB_S, self._examine)
 
     def migrate(self, target: NodeId) -> None:
         """Refuse, as a guest without a StateDirectory does."""
         self.transfer = Transfer(is_impossible=True)
         self.condition = State.STOPPING
+        self.stop_ends_by = self._systemd.now + STOP_MARGIN_S
         self._halts = True
         self._later(JOB_S, self._examine)
 
@@ -310,6 +321,7 @@ class SimulatedWorkload:
 
     def kill(self) -> None:
         self._blocked_at = min(self._blocked_at, self._systemd.now + STOP_TIMEOUT_S)
+        self.stop_ends_by = max(self.stop_ends_by, self._blocked_at + STOP_MARGIN_S)
         if not self._systemd.escapes:
             self._systemd.kill(self._name)
 

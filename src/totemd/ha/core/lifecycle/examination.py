@@ -32,6 +32,11 @@ class Examination:
         self._quorate = Stopwatch(timer)
         self.complete = False
 
+    @property
+    def ends_by(self) -> float:
+        """When the wait is over at the latest, if the node keeps its quorum."""
+        return self._quorate.reaches_at(SILENT_RUNNER_WAIT_S)
+
     def step(self, definition: Definition, found: OwnerRecord | None, placement: Placement, lease: LeaseState) -> None:
         """Update `complete`."""
         if self.complete or was_examined(definition, found):

@@ -5,6 +5,7 @@ from typing import Final
 from totemd.ha.core.lifecycle import promises, publishing
 from totemd.ha.core.lifecycle.context import Context, Role
 from totemd.ha.core.lifecycle.leaving import Leaving, release
+from totemd.ha.core.lifecycle.waits import Awaited, Wait
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.placing import reasons
 from totemd.ha.core.ports import Purpose, Stop
@@ -67,10 +68,15 @@ def _progress_of_stop(context: Context, stored: OwnerRecord) -> tuple[State, str
     return State.STARTING, context.copy.placed_reason
 
 
+def adoption_wait(context: Context) -> Wait:
+    assert context.state is State.ADOPTING
+    return Wait(Awaited.ADOPTION, context.copy.entered_at + ADOPT_S)
+
+
 def _stop_copy(context: Context) -> None:
     if context.state is not State.ADOPTING:
         reason = "the service was active, but this totemd-services process had not started it"
         context.begin_stop(Stop(Purpose.DEADLINE, reason))
-    elif context.timer.reached(context.copy.entered_at + ADOPT_S):
+    elif context.timer.reached(adoption_wait(context).until):
         reason = f"the node could not record within {ADOPT_S:g} s that it adopts the service"
         context.begin_stop(Stop(Purpose.DEADLINE, reason))

@@ -4,6 +4,7 @@ from typing import Final
 
 from totemd.ha.core.lifecycle import blame, publishing, report
 from totemd.ha.core.lifecycle.context import Context
+from totemd.ha.core.lifecycle.waits import Awaited, Wait
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.placing import reasons
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
@@ -130,11 +131,25 @@ class Leaving:
         is_needed = context.state in SUPERVISED and not dependents.isdisjoint(situation.going)
         return is_needed and not self._shutdown.reached(DEPENDENTS_S)
 
-    def end_idle_tenure(self, situation: Situation, *, is_queued: bool) -> None:
-        """Give up a stopped service that this process can neither start nor release (OWN-10).
+    def idle_wait(self, *, is_queued: bool) -> Wait:
+        """Return what keeps an idle service from its start or its release.
 
         It `is_queued` if only the other starts on this node hold it up.
         """
+        context = self._context
+        now = context.timer.now
+        if context.ownership.is_locked(now):
+            return Wait(Awaited.INTENT, context.ownership.locked_until)
+        if not context.examination.complete:
+            return Wait(Awaited.OTHER_NODES, context.examination.ends_by)
+        if context.awaits_others and not self._resignation:
+            return Wait(Awaited.OTHER_SERVICE, context.copy.entered_at + AWAIT_S)
+        if is_queued:
+            return Wait(Awaited.TURN, now + context.process.starts.longest_wait_s)
+        return Wait(Awaited.OWN_ACTION, self._idle.reaches_at(IDLE_TENURE_S))
+
+    def end_idle_tenure(self, situation: Situation, *, is_queued: bool) -> None:
+        """Give up a stopped service that this process can neither start nor release (OWN-10)."""
         context = self._context
         ownership = context.ownership
         now = context.timer.now
@@ -144,7 +159,7 @@ class Leaving:
         if not (is_idle and may_be_named and could_move):
             self._idle.reset()
             return
-        self._idle.run_if(context.examination.complete and not (context.awaits_others or is_queued))
+        self._idle.run_if(self.idle_wait(is_queued=is_queued).awaited is Awaited.OWN_ACTION)
         wants_release = context.is_owner and self.reason(situation) is not None
         is_stuck = (ownership.write_failed or wants_release) and publishing.is_write_late(context)
         if not (is_stuck or self._idle.reached(IDLE_TENURE_S)):

@@ -1,6 +1,6 @@
 """What an owner does with its service: it starts it, restarts it, counts its failures, and hands it over."""
 
-from totemd.ha.core.lifecycle import blame, promises
+from totemd.ha.core.lifecycle import blame, promises, waits
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.lifecycle.leaving import Leaving, release
 from totemd.ha.core.local.situation import Situation
@@ -80,6 +80,8 @@ class Operation:
             return Stop(Purpose.RESTART, workload.detail)
         if context.state is State.FAILED:
             return self._fail(workload.detail, abandoned=workload.abandoned)
+        if context.state in (State.STARTING, State.PAUSED) and context.timer.reached(waits.for_start(context).until):
+            return self._fail(f"its start has not ended within a day: {workload.detail}")
         is_to_run = context.state not in (State.STOPPING, State.BLOCKED) and not context.awaits_others
         if situation.watchdog_error and is_to_run and not promises.is_watchdog_ready(context, situation):
             return self._fail(situation.watchdog_error)

@@ -1,6 +1,6 @@
 """What an owner tells the other nodes: its record, or a signal while that cannot be written (OWN-10)."""
 
-from totemd.ha.core.lifecycle import blame, promises
+from totemd.ha.core.lifecycle import blame, promises, waits
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.model.observation import Activity
@@ -54,7 +54,8 @@ def published(context: Context) -> tuple[State, str]:
     if context.is_blocked:
         return State.BLOCKED, context.own_record.reason
     seen = context.workload.observation
-    if seen.activity is Activity.UNKNOWN and context.state is not State.UNKNOWN:
+    awaits_look = context.state is State.UNKNOWN and not context.timer.reached(waits.for_look(context).until)
+    if seen.activity is Activity.UNKNOWN and not awaits_look:
         return State.UNKNOWN, seen.evidence
     if context.awaits_others:
         return State.WAITING, context.placement.why_waiting()

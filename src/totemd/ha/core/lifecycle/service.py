@@ -4,14 +4,15 @@ from math import inf
 from typing import Final
 
 from totemd.documents import encode
-from totemd.ha.core.lifecycle import blame, promises, publishing, report
+from totemd.ha.core.lifecycle import blame, promises, publishing, report, waits
 from totemd.ha.core.lifecycle.contention import UNASSIGNED, Candidacy, stand_by
 from totemd.ha.core.lifecycle.context import Context, Role
 from totemd.ha.core.lifecycle.examination import Examination
-from totemd.ha.core.lifecycle.inheritance import inherit
+from totemd.ha.core.lifecycle.inheritance import adoption_wait, inherit
 from totemd.ha.core.lifecycle.late_stop import LateStop
 from totemd.ha.core.lifecycle.leaving import Leaving
 from totemd.ha.core.lifecycle.operation import Operation
+from totemd.ha.core.lifecycle.waits import Wait
 from totemd.ha.core.local.situation import Process, Situation
 from totemd.ha.core.local.stalls import Partner
 from totemd.ha.core.model.definitions import Definition, same_resources
@@ -25,7 +26,7 @@ from totemd.ownership.rules import (
     LeaseState,
     OwnerRecord,
 )
-from totemd.ownership.states import INACTIVE, SUPERVISED, State
+from totemd.ownership.states import IDLE, INACTIVE, SUPERVISED, State
 
 KILL_LEAD_S: Final = 0.1
 """A service that is still running is killed this many seconds before its stop deadline.
@@ -54,12 +55,15 @@ class Service:
         self._operation = Operation(self._context, self._leaving)
         self._candidacy = Candidacy(self._context)
         self._late_stop = LateStop(self._context)
+        self._stop_wait = waits.StopWait(self._context)
         self.name = name
         self.ownership = self._context.ownership
         self.signal: Signal | None = None
         """What other nodes must learn although the owner record cannot be written (OWN-10)."""
         self.due_at = -inf
         """When the next step is needed."""
+        self.wait: Wait | None = None
+        """What the service waits for here, as of the last step."""
         self.place(placement)
 
     def _write(self, new: OwnerRecord, done: Done) -> None:
@@ -271,6 +275,7 @@ class Service:
         self._attend_to_record(situation)
         self._candidacy.step(situation)
         self.signal = publishing.signal(context)
+        self._time_wait(situation)
         self._plan_next_step(is_overdue=is_overdue)
 
     def _attend_to_record(self, situation: Situation) -> None:
@@ -284,6 +289,33 @@ class Service:
                 inherit(context, situation, self._leaving)
             case Role.CONTENDER:
                 stand_by(context, situation)
+
+    def _time_wait(self, situation: Situation) -> None:
+        """Make sure that a step comes at the end of the present wait (OWN-39)."""
+        context = self._context
+        self.wait = self._present_wait(situation)
+        is_responsible = context.state is State.STOPPING or (context.operates(situation) and situation.lease.quorate)
+        assert self.wait or not (is_responsible and context.state in waits.WAITING), "OWN-39: a wait has no deadline"
+        if self.wait is None:
+            return
+        assert self.wait.until < inf, "OWN-39: a wait has no deadline"
+        context.timer.reached(self.wait.until)
+
+    def _present_wait(self, situation: Situation) -> Wait | None:
+        context = self._context
+        if context.state is State.STOPPING:
+            return self._stop_wait.step()
+        if context.state is State.ADOPTING and context.role(context.timer.now) is Role.HEIR:
+            return adoption_wait(context)
+        if not context.operates(situation):
+            return None
+        if context.state in (State.STARTING, State.PAUSED):
+            return waits.for_start(context)
+        if context.state in IDLE and situation.lease.quorate:
+            return self._leaving.idle_wait(is_queued=self._operation.is_queued)
+        if context.state is State.UNKNOWN and context.timer.now < waits.for_look(context).until:
+            return waits.for_look(context)
+        return None
 
     def _plan_next_step(self, *, is_overdue: bool) -> None:
         timer = self._context.timer

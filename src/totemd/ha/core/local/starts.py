@@ -1,6 +1,6 @@
 """Spreads a node's starts over time, so that many at once do not starve the services that it already runs."""
 
-from math import inf
+from math import ceil, inf
 from typing import Final
 
 STARTS_MAX: Final = 8
@@ -47,6 +47,11 @@ class StartQueue:
     def is_busy(self) -> bool:
         """Whether a start counts as under way."""
         return bool(self._slots)
+
+    @property
+    def longest_wait_s(self) -> float:
+        """After how long all services that wait now will have been admitted."""
+        return START_SLOT_S * ceil(len(self._waiting) / STARTS_MAX)
 
     @property
     def due_at(self) -> float:

@@ -113,7 +113,7 @@ class Observer:
             if is_stopped or source is not units.payloads:
                 inputs.append(result)
         if is_stopped:
-            inputs.append(units.supervised.suspicion())
+            inputs.append(units.suspicion())
         inputs.append(_AGE_WITH_PROBES if units.payloads.units else _AGE)
         # A step of the runner reads this a dozen times.
         if inputs != self._inputs:

@@ -16,7 +16,7 @@ from totemd.ha.mounts import seal, table
 from totemd.ha.runner.activation.eviction import Evictor
 from totemd.ha.runner.activation.presence import Presence
 from totemd.ha.runner.footprint import Footprint
-from totemd.ha.runner.guests.qemu.attendant import Attendant
+from totemd.ha.runner.guests.qemu.attendant import LEAVE_S, Attendant
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S
 from totemd.ha.runner.watches.mount_watch import MountWatch
@@ -59,6 +59,7 @@ class Stopper:
     async def run(self, definition: Definition, guests: Attendant, environment: Mapping[str, str]) -> tuple[State, str]:
         """Stop the service. Return HALTED, STOPPED or BLOCKED, and what is in the way."""
         presence, addresses = self._presence, self._presence.addresses
+        self._group.patience.allow()
         if not presence.is_killed:
             await self._group.finish_starts(guests.units)
             if refusal := await self._send_off(guests, environment):
@@ -93,11 +94,14 @@ class Stopper:
         if target := self.target:
             # After a shortage the stop begins again, and the guests may have left by then.
             self.target = 0
+            self._group.patience.allow(guests.migration_limit_s)
             refusal = await guests.migrate(environment, target)
             return "" if self.purpose is Purpose.DEADLINE else refusal
-        if self._is_optional() and (refusal := await guests.leave(environment)) and self._is_optional():
-            return refusal
-        return ""
+        if not self._is_optional():
+            return ""
+        self._group.patience.allow(LEAVE_S * len(guests.units))
+        refusal = await guests.leave(environment)
+        return refusal if self._is_optional() else ""
 
     def _is_optional(self) -> bool:
         return self.purpose is Purpose.MOVE and self.may_refuse
@@ -121,16 +125,17 @@ class Stopper:
         await self._group.wait_for_systemd()
         later = self._presence.footprint().mounts
         for unit in self._group.scope.stop_order():
-            if unit.name in self.kept:
+            if unit.name in self.kept or unit.name not in self._group.scope.members:
                 continue
             if unit.is_disk:
                 # Clients of a server outside the service, such as the kernel's nfsd, must not reach the bare directory.
                 self._presence.addresses.remove()
             guest_limit_s = definition.terms.stop_s / 2 if self.purpose is Purpose.DEADLINE else limit_s
             await self._group.stop(unit, limit_s, guest_limit_s)
-            if unit.kind == "mount":
+            if unit.kind == "mount" and unit.name in self._group.scope.members:
                 later.remove(path := table.mount_point(unit.name))
                 disks = set(self._presence.recorded.disks) - table.disks(later)
+                self._group.patience.allow(patience_s() + limit_s)
                 with trio.move_on_after(patience_s() + limit_s):
                     await self._evictor.free(path, disks, patience_s)
                     if table.is_below(path, later):
@@ -140,6 +145,7 @@ class Stopper:
     async def _end(self, limit_s: float) -> Observation:
         """Kill whatever is left, and return what survives that."""
         group = self._group
+        group.patience.allow(limit_s)
         group.stop_all()
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._keep_killing)

@@ -121,9 +121,10 @@ class Source:
             self.schedule.restart()
 
     async def wait_for_look(self) -> None:
-        """Wake the source, and wait until an examination that begins after this call has ended."""
+        """Wake the source, and wait up to `valid_s` for the end of an examination that begins after this call."""
         if self.schedule:
-            await self.schedule.wait_for_look()
+            with trio.move_on_after(self.valid_s):
+                await self.schedule.wait_for_look()
 
     async def in_thread(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run a function that may block. If it hangs, it takes no thread from sources of other classes."""

@@ -176,6 +176,11 @@ class Attendant(ServiceSource):
             why_not_saved = why_not_saved or saved
         return why_not_live, why_not_saved
 
+    @property
+    def migration_limit_s(self) -> float:
+        """After how long the command that migrates is killed."""
+        return self._service().migration_timeout_s + 2 * orders.ANSWER_S
+
     def expect_migration(self) -> None:
         """Prepare for `migrate`, which can be interrupted from now on."""
         self._copy = trio.CancelScope()
@@ -220,10 +225,9 @@ class Attendant(ServiceSource):
                 self._report(replace(self.transfer, progress=report.progress))
 
         command = f"exec totemd-services qemu migrate {shlex.quote(name)}"
-        limit_s = self._service().migration_timeout_s + 2 * orders.ANSWER_S
         with self._copy:
             try:
-                status = await run_command(command, variables, limit_s, output, read_report)
+                status = await run_command(command, variables, self.migration_limit_s, output, read_report)
             except (OSError, MemoryError) as error:
                 return Report(cause=f"its migration could not begin: {error}")
             if status is not None and status > 0:
