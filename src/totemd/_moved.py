@@ -1093,7 +1093,7 @@ MOVED_NAMES = {
     },
     "ownership.states": {"ha.core.ports": "Stop"},
     "ha.mounts.table": {"host.mounts": "device_text unescape"},
-    "ha.runner.addresses": {"ha.runner.floating": "EXPIRY_DELAY_S"},
+    "ha.runner.addresses": {"ha.core.lifecycle.retreat": "CARRIER_WAIT_S", "ha.runner.floating": "EXPIRY_DELAY_S"},
     "ha.runner.deadman": {
         "ha.runner.enforcer": "KILL_ROUNDS KILL_ROUND_S WATCHDOG_LATE_S",
         "host.shortage.deadline": "SLEEP_MAX_S",

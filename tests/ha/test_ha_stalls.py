@@ -233,6 +233,19 @@ async def test_a_stalled_shared_disk_is_only_reported(host, autojump_clock, sign
     assert ocf._was_held_up(host.files, 25)
 
 
+@pytest.mark.parametrize(("disk", "expected"), [("vdc", ["unwatched:vdc"]), ("vdb", []), ("dm-0", [])])
+@pytest.mark.trio
+async def test_a_disk_without_statistics_is_a_warning_unless_another_device_counts(
+    host, autojump_clock, disk, expected
+):
+    host.write(f"block/{disk}/queue/iostats", "0\n")
+    await trio.sleep(2)
+    assert list(host.warnings) == expected
+    host.write(f"block/{disk}/queue/iostats", "1\n")
+    await trio.sleep(2)
+    assert not host.warnings
+
+
 @pytest.mark.parametrize("completes", [False, True])
 @pytest.mark.trio
 async def test_a_scsi_disk_is_watched_without_statistics(host, autojump_clock, completes):

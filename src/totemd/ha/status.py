@@ -9,6 +9,7 @@ from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition, Fencing
+from totemd.ha.core.model.job_runs import latest_runs
 from totemd.ha.core.model.observation import (
     Ability,
     Activity,
@@ -139,6 +140,19 @@ class NodeFitness:
 
 
 @record
+class TimerStatus:
+    """The last run of the job that one of a service's timers starts, on whichever node."""
+
+    name: str
+    job: str = ""
+    last_run: float | None = None
+    """When it began, in seconds since 1970; None if no node knows of a run."""
+    result: str = ""
+    """One of "success", "running" and "skipped", or systemd's word for a failure, such as "exit-code" or "timeout"."""
+    exit_status: int = 0
+
+
+@record
 class ServiceStatus:
     """The status of one highly available service.
 
@@ -170,6 +184,7 @@ class ServiceStatus:
     """The current or last planned move of its guests."""
     failing_disks: tuple[NodeId, ...] = ()
     """If `lack` is "replicas" only because the disks of some fail, their nodes."""
+    timers: tuple[TimerStatus, ...] = ()
 
 
 @record
@@ -372,7 +387,25 @@ class View(Cluster):
             has_guests=definition is not None and has_guests(self.placement(name)),
             migration=migration if migration.source else None,
             failing_disks=self._failing_disks(name) if obstacle.lack == "replicas" else (),
+            timers=tuple(self._timers(name, nodeid or self.ring.nodeid)),
         )
+
+    def _timers(self, name: str, nodeid: NodeId) -> Iterator[TimerStatus]:
+        """Yield the timers that a service has on a node."""
+        report = self.snapshot.fitness.get(nodeid, {}).get(name)
+        timers = [unit.name for unit in report.units if unit.name.endswith(".timer")] if report else []
+        if not timers:
+            return
+        runs = latest_runs(run for other in self.snapshot.reports_on(name) for run in other.exposure.jobs)
+        if report and self.held(name):
+            # The owner has taken the others' runs into account, except those with an impossible time.
+            runs |= latest_runs(report.exposure.jobs)
+        for timer in timers:
+            if run := runs.get(timer):
+                began = run.started_us / 1e6
+                yield TimerStatus(printable(timer), printable(run.job), began, printable(run.result), run.exit_status)
+            else:
+                yield TimerStatus(printable(timer))
 
     def _obstacle(self, name: str, nodes: Sequence[NodeFitness]) -> Obstacle | None:
         """Return why no node would take over if the owner failed now."""

@@ -11,6 +11,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
 from totemd.ha.settings import BY_KEY, DEFAULTS, SETTINGS, Kind, explained, settings_of, status_rows
 from totemd.ha.status import Overview, ServiceStatus
+from totemd.presentation.service_timers import timer_rows
 
 
 class Field(TypedDict):
@@ -94,7 +95,7 @@ def unit_choice(units: Sequence[str]) -> Field:
 
 
 def service_rows(service: ServiceStatus, overview: Overview, names: Mapping[int, str]) -> list[tuple[str, str]]:
-    """Return the settings and the last move that a service's panel lists."""
+    """Return the settings, the last move and the timers that a service's panel lists."""
     services = [one.name for one in overview.services]
 
     def label(nodeid: int) -> str:
@@ -103,4 +104,4 @@ def service_rows(service: ServiceStatus, overview: Overview, names: Mapping[int,
     rows = list(status_rows(service.definition, services, label)) if service.definition else []
     if service.migration and not service.migration.is_under_way:
         rows.append(("Last move", service.migration.describe(label)))
-    return rows
+    return rows + timer_rows(service)

@@ -203,7 +203,7 @@ async def test_the_owner_stays_like_a_twin_without_floating_addresses(lan, netwo
 
 @pytest.mark.systemd
 async def test_systemd_networkd_keeps_its_configuration(lan, network, stack, tmp_path, monkeypatch):
-    monkeypatch.setattr(addresses, "CARRIER_WAIT_S", 60)
+    monkeypatch.setattr(addresses, "RECONFIGURE_WAIT_S", 60)
     script = """
         mount -t sysfs -o ro sysfs /sys; mount -t tmpfs lab /etc/systemd; mkdir -p /etc/systemd/network /run/systemd
         printf '%s\\n' '[Match]' Name=eth0 '[Network]' Address=10.1.0.1/24 Gateway=10.1.0.254 IPv6AcceptRA=no \\
@@ -300,14 +300,27 @@ async def test_renewals_wake_nobody_and_the_kernel_ends_what_is_not_renewed(lan,
     assert lan.state() == before
 
 
-@pytest.mark.parametrize(("how", "limit"), [("carrier", "CARRIER_WAIT_S"), ("recreate", "RECONFIGURE_WAIT_S")])
-async def test_only_a_long_interruption_is_a_failure(lan, network, monkeypatch, how, limit):
-    monkeypatch.setattr(addresses, limit, 0.5)
+async def test_a_lost_carrier_is_left_to_the_core(lan, network, monkeypatch):
+    monkeypatch.setattr(addresses, "RECONFIGURE_WAIT_S", 0.5)
+    group = added(network, HOME)
+    standby = network.group(FOREIGN, "eth0", lambda: None)
+    assert group.ruled_out == tuple(f"no-uplink:{bare(address)}" for address in HOME)
+    lan.disturb("carrier")
+    await until(lambda: [one.id for one in group.warnings], ["no-carrier"])
+    await trio.sleep(1.5)
+    assert (bool(group.interruption), group.failure, group.ruled_out) == (True, "", ())
+    assert standby.problem
+    lan.repair()
+    await until(lambda: (group.interruption, group.failure, group.warnings, standby.problem), ("", "", (), ""))
+
+
+async def test_only_a_long_interruption_is_a_failure(lan, network, monkeypatch):
+    monkeypatch.setattr(addresses, "RECONFIGURE_WAIT_S", 0.5)
     seen = []
     group = network.group(HOME, "", lambda: seen.append((bool(group.interruption), bool(group.failure))))
     standby = network.group(FOREIGN, "eth0", lambda: None)
     group.add(inf)
-    lan.disturb(how)
+    lan.disturb("recreate")
     await until(lambda: seen, [(True, False), (True, True)])
     assert standby.problem == "network interface eth0 is down"
     lan.repair()

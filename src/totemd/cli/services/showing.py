@@ -15,6 +15,7 @@ from totemd.ha.settings import status_rows
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
 from totemd.naming import NAMES_MAX, abbreviated
 from totemd.ownership.states import State
+from totemd.presentation.service_timers import timer_rows
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.command import NOT_QUORATE, print_json, print_warning
 from totemd.presentation.terminal.command_line import EXIT_OK
@@ -117,6 +118,7 @@ def _details(view: View, service: ServiceStatus) -> str:
         rows += [
             *status_rows(definition, view.names, view.label),
             *(("Manages", f"on {line}") for line in unit_lines(service.nodes)),
+            *timer_rows(service),
             ("Checked", checking if definition.follow or parts.check or times.check_command else ""),
             ("Planned stops", waits if parts.units else ""),
             (

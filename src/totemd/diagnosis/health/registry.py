@@ -84,6 +84,7 @@ CHECKS: Final = (
     Check("files_mount", Severity.WARNING, host_checks.mounts),
     Check("latency", Severity.WARNING, host_checks.latency),
     Check("files_space", Severity.WARNING, of_store(file_checks.space)),
+    Check("service_work", Severity.WARNING, of_services(service_checks.work)),
     FAILOVER,
     Check("files_secrets", Severity.WARNING, of_store(file_checks.secrets)),
     Check("firewall_rules", Severity.WARNING, firewall_checks.firewall),

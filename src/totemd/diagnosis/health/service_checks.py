@@ -12,14 +12,18 @@ from totemd.ha.core.model.memory import format_mib
 from totemd.ha.core.model.warning_kinds import (
     ADDRESS_CONFLICT,
     CUT_OFF,
+    DEAD_FILES,
     DIFFERING_DISKS,
     DRBD_SETTINGS,
     FROZEN_DISK,
     FROZEN_UNIT,
+    JOB_FAILED,
     MISJUDGED_DISK,
     MISSING,
     NO_ANSWER,
     NO_GATEWAY,
+    NO_UPLINK,
+    NOT_LISTENING,
     OUTDATED_DISK,
     OVERWRITTEN_DISK,
     PACKET_SIZE,
@@ -32,6 +36,7 @@ from totemd.ha.core.model.warning_kinds import (
     UNOBSERVED,
     UNREACHABLE,
     UNSTARTABLE,
+    UNVERIFIED,
 )
 from totemd.ha.forecast.results import Overcommitment
 from totemd.ha.status import NodeCondition, NodeFitness, Overview, ServiceStatus, marked_texts
@@ -51,7 +56,11 @@ _HARMS: Final = {
     DIFFERING_DISKS: "services.differences",
     OVERWRITTEN_DISK: "services.overwritten",
     MISJUDGED_DISK: "services.misjudged_disk",
+    NOT_LISTENING: "services.not_listening",
+    NO_UPLINK: "services.no_uplink",
 }
+_DOUBTS: Final = {UNVERIFIED: "unknown.listeners"}
+_WORK: Final = {JOB_FAILED: "service_work.job", DEAD_FILES: "service_work.dead_files"}
 _LACKS: Final = {
     MISSING: "service_failover.missing",
     REPLICATION: "service_failover.replication",
@@ -59,6 +68,7 @@ _LACKS: Final = {
     STALLED_STANDBY: "service_failover.stalled_disk",
     PORT_TAKEN: "service_failover.port_taken",
     CUT_OFF: "service_failover.cut_off",
+    NO_UPLINK: "service_failover.cut_off",
     NO_GATEWAY: "service_failover.no_gateway",
 }
 _EXPLAINING: Final = {*_LACKS, UNOBSERVED} - {REPLICATION}
@@ -134,7 +144,7 @@ def _about(service: ServiceStatus, node: NodeFitness, condition: NodeCondition, 
 def _warnings(service: ServiceStatus, node: NodeFitness, codes: Mapping[str, str]) -> Iterator[Finding]:
     """Yield a node's unacknowledged warnings of the kinds in `codes`."""
     for warning in _open_warnings(node):
-        if warning.kind in codes:
+        if warning.kind in codes and not warning.harms_clients:
             yield _about(service, node, warning, codes[warning.kind])
 
 
@@ -178,7 +188,7 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
 
 def _other_warnings(node: NodeFitness) -> str:
     # An outdated disk or a failed trial is the node's problem already.
-    known = (*_LACKS, *_PATHS, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED)
+    known = (*_LACKS, *_PATHS, *_DOUBTS, *_WORK, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED)
     others = (one for one in _open_warnings(node) if one.kind not in known)
     return "; ".join(one.text for one in others if not (one.harms_clients or one.is_problem))
 
@@ -208,7 +218,20 @@ def running(overview: Overview) -> list[Finding]:
     failures += [fault for each in services for node in each.nodes for fault in _harms(each, node)]
     failures += [fault for each in services for fault in _path_faults(each, "services")]
     failures += [fault for service in services for fault in _copies(service)]
-    return failures or [passed(", ".join(named) + more)]
+    return failures or _all_warnings(overview, _DOUBTS) or [passed(", ".join(named) + more)]
+
+
+def work(overview: Overview) -> list[Finding]:
+    """Check that the running services do the work that their units' states do not show."""
+    return _all_warnings(overview, _WORK) or [passed("no job has failed, and no program has lost its shared files")]
+
+
+def _all_warnings(overview: Overview, codes: Mapping[str, str]) -> list[Finding]:
+    findings: list[Finding] = []
+    for service in overview.services:
+        for node in service.nodes:
+            findings += _warnings(service, node, codes)
+    return findings
 
 
 def failover(overview: Overview) -> list[Finding]:

@@ -362,6 +362,35 @@ RULES: Final = {
         "remove the cause; `{command}` shows the details",
         "totemctl service status {service}",
     ),
+    "services.not_listening": Rule(
+        "service {service} refuses its clients on {nodes}: {text}",
+        "correct its configuration, and run `{command}`; if no client is meant to connect there, "
+        "run `totemctl service acknowledge {service} {warning:quoted}`",
+        "totemctl service restart {service}",
+        manual="services.md#listening-on-the-floating-address",
+    ),
+    "unknown.listeners": Rule(
+        "cannot tell whether service {service} takes clients on {nodes}: {text}",
+        "give it a --check that asks {what}, or try it from a client and run `{command}`",
+        "totemctl service acknowledge {service} {warning:quoted}",
+        manual="services.md#listening-on-the-floating-address",
+        outcome=Outcome.UNKNOWN,
+    ),
+    "services.no_uplink": Rule(
+        "{nodes} has lost the clients' network of service {service}: {text}",
+        "check the cable and switch port on {nodes}; the service moves by itself if another node has that network",
+        manual="floating-addresses.md#a-lost-cable",
+    ),
+    "service_work.job": Rule(
+        "a job of service {service} does not work: {text}",
+        "read `{command}` on the node that ran it; the warning ends with the job's next success",
+        "journalctl -u {what:quoted}",
+    ),
+    "service_work.dead_files": Rule(
+        "service {service} on {nodes} has lost its shared files: {text}",
+        "run `{command}`, so that it opens them again",
+        "totemctl service restart {service}",
+    ),
     "services.address_conflict": Rule(
         "clients may not reach service {service} on {nodes}: {text}",
         "remove {what} from that other host, or give the service another address",

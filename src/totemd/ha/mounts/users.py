@@ -133,7 +133,7 @@ class _Search:
             mount = int(os.read(info, 128).split()[5])
         if mount not in self._verdicts:
             # No table lists a mount after a lazy unmount.
-            if _cached_device(f"/proc/{task}/fd/{descriptor}") in self._disks:
+            if cached_device(f"/proc/{task}/fd/{descriptor}") in self._disks:
                 return True
             self._verdicts[mount] = False
         return self._verdicts[mount]
@@ -170,7 +170,8 @@ class _Search:
                     yield f"socket:[{fields.rpartition(' ')[2]}]"
 
 
-def _cached_device(path: str) -> str:
+def cached_device(path: str) -> str:
+    """Return the device of a file, without asking its file system. Raises OSError."""
     result = ctypes.create_string_buffer(_STATX_DEVICE.size)
     # glibc has had this function since 2.28.
     with suppress(AttributeError):

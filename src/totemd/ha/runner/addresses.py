@@ -9,14 +9,15 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.model.conditions import Condition
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment
-from totemd.ha.core.model.warning_kinds import ADDRESS_CONFLICT
+from totemd.ha.core.model.warning_kinds import ADDRESS_CONFLICT, NO_CARRIER, NO_UPLINK
 from totemd.ha.runner.address_removal import marker_path, read_marker, remove_floating
 from totemd.ha.runner.floating import FloatingAddress
 from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, gateways
 from totemd.ha.runner.neighbours import Arp, Discovery
+from totemd.ha.runner.uplinks import Uplink, Wiring, no_uplink
 from totemd.host import netlink
 from totemd.host.addresses import AddressMonitor
 from totemd.host.clock import clock
@@ -32,9 +33,8 @@ WATCHED_MAX: Final = 32
 CONFLICT_WATCH_S: Final = 2.0
 CONFLICT_PROBES: Final = 3
 """A conflict ends after this many unanswered probes."""
-# How long an address may be unusable before its service fails.
-CARRIER_WAIT_S: Final = 3.0
 RECONFIGURE_WAIT_S: Final = 10.0
+"""How long an address may be unusable before its service fails. A lost carrier is for the core to judge (OWN-40)."""
 RETRY_S: Final = 1.0
 SETTLE_S: Final = 0.01
 """The delay before a reaction to the kernel. `ip address flush` fails if addresses keep coming back at once."""
@@ -52,6 +52,8 @@ class Network:
         self._renewals = netlink.open_socket()
         """Kept open, so that no address expires for lack of a descriptor."""
         self._view: Interfaces | None = None
+        self._wiring = Wiring(())
+        """That of the last view."""
         self._reconciled: Interfaces | None = None
         self._reconcile_at = inf
         self._sleep = trio.CancelScope()
@@ -71,6 +73,8 @@ class Network:
         if addresses:
             self._groups.append(group)
             group._reconcile()
+            # The caller has yet to read it.
+            group._published = group._state()
         return group
 
     def announce_all(self) -> None:
@@ -143,6 +147,7 @@ class Network:
     def _interfaces(self) -> Interfaces:
         if self._view is None:
             self._view = Interfaces()
+            self._wiring = Wiring(self._view.links.values())
         return self._view
 
     def _renew(self, groups: Collection["AddressGroup"]) -> None:
@@ -266,9 +271,14 @@ class AddressGroup:
         self.failure = ""
         """The interruption, once it has lasted too long."""
         self.warnings: tuple[Condition, ...] = ()
+        self.ruled_out: tuple[str, ...] = ()
+        """As in `Exposure`."""
+        self._unplugged: dict[str, Link] = {}
+        """By address, the interfaces that have a carrier although their uplink is lost."""
+        self._lacks_carrier = False
         self._added = self._stray = False
         self._deadline = -inf
-        self._interrupted_at, self._patience_s = inf, 0.0
+        self._interrupted_at = inf
         self._announcements: list[float] = []
         self._probe_at = inf
         self._conflicts: dict[str, tuple[bytes, int]] = {}
@@ -297,6 +307,7 @@ class AddressGroup:
             raise
         self._added, self._stray, self._deadline = True, False, deadline
         self._note_errors([])
+        self._update_warnings()
         self._announce()
         self._send_due(clock())
 
@@ -358,6 +369,8 @@ class AddressGroup:
         """Follow a change of the host's network configuration."""
         errors: list[OSError] = []
         self._link_warnings, self._stray = [], False
+        self._unplugged = {}
+        self.ruled_out = ()
         for address in self._addresses:
             try:
                 view = self._network._interfaces()
@@ -368,6 +381,7 @@ class AddressGroup:
                 link = address.link or view.choose(address.packed, self._interface)[0]
                 self._link_warnings += self._network._link_warnings(link, address.packed)
                 link.require_carrier()
+                self._examine_uplink(address.ip, link)
             except OSError as error:
                 is_wanted = address.link and clock() < self._deadline and os.path.exists(marker_path(address.ip))
                 if SHORTAGES.explain(error) and is_wanted:
@@ -377,6 +391,20 @@ class AddressGroup:
                     errors.append(error)
         self._note_errors(errors)
         self._update_warnings()
+
+    def _examine_uplink(self, ip: str, link: Link) -> None:
+        try:
+            uplink = self._network._wiring.uplink_of(link)
+        except OSError as error:
+            # That proves nothing either way, and the address works as before.
+            SHORTAGES.explain(error)
+            self._network._reconciled = None
+            self._network._reconcile_by(clock() + RETRY_S)
+            return
+        if uplink is Uplink.LOST:
+            self._unplugged[ip] = link
+        elif uplink is Uplink.CONNECTED:
+            self.ruled_out += (f"{NO_UPLINK}:{ip}",)
 
     def _restore(self, address: FloatingAddress, view: Interfaces) -> None:
         if clock() < self._deadline:
@@ -392,16 +420,19 @@ class AddressGroup:
             self._network._reconcile_by(now + RETRY_S)
         if not (errors and self._added):
             self.problem, self.interruption, self.failure = text, "", ""
-            self._interrupted_at, self._patience_s = inf, CARRIER_WAIT_S
+            self._interrupted_at = inf
             return
-        self._interrupted_at = min(self._interrupted_at, now)
-        if not any(isinstance(error, NoCarrier) for error in errors):
-            self._patience_s = RECONFIGURE_WAIT_S
         self.interruption = text
-        if self.failure or now >= self._interrupted_at + self._patience_s:
+        self._lacks_carrier = any(isinstance(error, NoCarrier) for error in errors)
+        if self._lacks_carrier:
+            # The network manager gets its full time once the carrier is back.
+            self._interrupted_at = inf
+        else:
+            self._interrupted_at = min(self._interrupted_at, now)
+        if self.failure or now >= self._interrupted_at + RECONFIGURE_WAIT_S:
             self.problem = self.failure = text
         else:
-            self._network._reconcile_by(self._interrupted_at + self._patience_s)
+            self._network._reconcile_by(self._interrupted_at + RECONFIGURE_WAIT_S)
 
     def _announce(self) -> None:
         now = clock()
@@ -451,12 +482,15 @@ class AddressGroup:
             )
             for ip, (mac, _) in self._conflicts.items()
         ]
-        self.warnings = (*conflicts, *self._link_warnings)
+        losses = [no_uplink(ip, link, is_owner=self._added) for ip, link in self._unplugged.items()]
+        if self.interruption and self._lacks_carrier:
+            losses.append(Condition(NO_CARRIER, "", self.interruption, Effect.LEAVES))
+        self.warnings = (*losses, *conflicts, *self._link_warnings)
         if self._state() != self._published:
             self._network._wake()
 
     def _state(self) -> tuple[object, ...]:
-        return self.problem, self.interruption, self.failure, self.warnings, self._stray
+        return self.problem, self.interruption, self.failure, self.warnings, self.ruled_out, self._stray
 
     def _publish(self) -> None:
         if (state := self._state()) != self._published:

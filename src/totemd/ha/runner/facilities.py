@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 
 from totemd.ha.core.local.check_times import Standbys
 from totemd.ha.core.local.stalls import Partner
+from totemd.ha.core.model.reports import Fitness
 from totemd.ha.runner.activation.timers import SharedStamps
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.deadman import Deadman
@@ -33,3 +34,4 @@ class Facilities:
     note: Callable[[str, str, str], object] = print
     """Records an event and its text in the history."""
     partner: Callable[[str], Partner] = lambda _name: Partner()
+    reports: Callable[[str], Sequence[Fitness]] = lambda _name: ()

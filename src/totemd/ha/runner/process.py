@@ -31,6 +31,7 @@ from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.model.memory import capacity_mib
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
+from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
@@ -191,6 +192,7 @@ class RunnerProcess:
             _log,
             self.note,
             self._partner,
+            self._reports,
         )
         self._files = Follower(
             DEFAULT_SOCKET,
@@ -206,7 +208,8 @@ class RunnerProcess:
         self._prepared: dict[str, SystemdWorkload] = {}
         """The workloads of new services, which `Runner` is about to ask for."""
         self._workloads: dict[str, SystemdWorkload] = {}
-        self._surveyor = Surveyor(me.nodeid, self._runner.services, self._workloads, self._log_rate_limited)
+        self._surveyor = Surveyor(me.nodeid, self._runner.services, self._workloads)
+        scheduler.add(self._surveyor)
         self._leftovers: dict[str, Leftover] = {}
         self._snapshot: Snapshot | None = None
         self._due = trio.Event()
@@ -223,7 +226,6 @@ class RunnerProcess:
             self._tasks.start_soon(part.run)
         for task in (self._poll, self._wait_for_signal, self._serve_restart_notices):
             self._tasks.start_soon(task)
-        self._tasks.start_soon(self._surveyor.run)
         self._tasks.start_soon(self._deadman.run, self._deadman_changed)
         while True:
             self._due = trio.Event()
@@ -399,6 +401,9 @@ class RunnerProcess:
     def _partner(self, name: str) -> Partner:
         service = self._runner.services.get(name)
         return service.partner() if service else Partner()
+
+    def _reports(self, name: str) -> list[Fitness]:
+        return self._snapshot.reports_on(name) if self._snapshot else []
 
     def _stored(self, name: str) -> Definition:
         return self._runner.services[name].definition

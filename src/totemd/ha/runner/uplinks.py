@@ -11,6 +11,8 @@ from enum import IntEnum
 from functools import cached_property
 from typing import Final
 
+from totemd.ha.core.model.conditions import Condition, Effect
+from totemd.ha.core.model.warning_kinds import NO_UPLINK
 from totemd.ha.runner.interfaces import Link
 from totemd.host import netlink
 
@@ -52,6 +54,7 @@ class Wiring:
     def __init__(self, links: Collection[Link], namespaces: Callable[[], set[int]] = own_namespaces) -> None:
         self._links = {link.index: link for link in links}
         self._find_namespaces = namespaces
+        self._uplinks: dict[int, Uplink] = {}
         self._ports: dict[int, list[Link]] = defaultdict(list)
         # Telling where a veth leads is costly, and needless beside a cable that works.
         for link in sorted(links, key=lambda link: link.kind == "veth"):
@@ -63,7 +66,9 @@ class Wiring:
 
     def uplink_of(self, link: Link) -> Uplink:
         """Return where an interface leads. Raises OSError."""
-        return self._follow(link, ())
+        if link.index not in self._uplinks:
+            self._uplinks[link.index] = self._follow(link, ())
+        return self._uplinks[link.index]
 
     def _follow(self, link: Link, path: tuple[int, ...]) -> Uplink:
         if link.index in path:
@@ -109,3 +114,9 @@ class Wiring:
             if best is Uplink.CONNECTED:
                 break
         return best
+
+
+def no_uplink(ip: str, link: Link, *, is_owner: bool) -> Condition:
+    """Return the condition of an address whose interface has the uplink LOST."""
+    evidence = f"no cable below {link.name} has a carrier, so clients cannot reach {ip} there"
+    return Condition(NO_UPLINK, ip, evidence, Effect.LEAVES, harms_clients=is_owner)

@@ -1,16 +1,15 @@
 """Starts, monitors and stops the systemd units and floating IP addresses of one highly available service."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.ha.core.model.conditions import Condition, in_force
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.observation import CLEAR, Observation, present
-from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
+from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose
 from totemd.ha.runner import checks
@@ -60,7 +59,6 @@ class SystemdWorkload:
         self.closed = False
         self._is_migrating = False
         """Whether the latest stop has begun with a migration."""
-        self._surveyed: tuple[Condition, ...] = ()
         self._scoped = trio.Event()
         self._phase_scope = trio.CancelScope()
         """Cancelled to begin the phase of the present state anew."""
@@ -142,7 +140,6 @@ class SystemdWorkload:
         self.guests.note_starting()
         self.detail = ""
         self._observer.seen = _STARTED
-        self._surveyed = ()
         self._interrupt(State.STARTING)
 
     def stop(self, purpose: Purpose) -> None:
@@ -223,19 +220,9 @@ class SystemdWorkload:
             return await checks.check(url, settings, self._parts.environment.variables)
         return ""
 
-    def surveyed(self, exposure: Exposure, caveats: tuple[Caveat, ...], *, is_standby: bool) -> None:
-        """Take the result of the latest survey."""
-        conditions = tuple(map(as_condition, caveats))
-        if is_standby:
-            self._overseer.note_standby(in_force(conditions, self.definition.acknowledged))
-        self.exposed.update(
-            listeners=exposure.listeners,
-            default_routes=exposure.default_routes,
-            reaches_gateway=exposure.reaches_gateway,
-        )
-        if conditions != self._surveyed:
-            self._surveyed = conditions
-            self.wake()
+    def note_standby(self, conditions: Iterable[Condition]) -> None:
+        """Take the survey's conditions that are in force while the service runs on another node."""
+        self._overseer.note_standby(conditions)
 
     # The interface `Subscriber`
 
@@ -288,7 +275,7 @@ class SystemdWorkload:
 
     def _refresh(self, error: str = "") -> None:
         self.units = tuple(self._parts.units.managed())
-        self._observer.refresh([*self._overseer.conditions, *self._surveyed], error)
+        self._observer.refresh(self._overseer.conditions, error)
 
     def _interrupt(self, state: State) -> None:
         """End the present phase at the core's request."""

@@ -4,6 +4,7 @@ from typing import Final
 
 from totemd.ha.core.lifecycle import blame, publishing, report
 from totemd.ha.core.lifecycle.context import Context
+from totemd.ha.core.lifecycle.retreat import Retreat
 from totemd.ha.core.lifecycle.waits import Awaited, Wait
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.placing import reasons
@@ -48,6 +49,7 @@ class Leaving:
         self._context = context
         self._resignation: Stop | None = None
         """Why this owner has given up waiting for a start. It holds until the tenure ends."""
+        self._retreat = Retreat(context.timer)
         self._shutdown = Stopwatch(context.timer)
         """Runs while this node is shutting down."""
         self._idle = Stopwatch(context.timer)
@@ -63,11 +65,23 @@ class Leaving:
         operates = context.operates(situation)
         is_running = context.state is State.RUNNING
         context.failback.update(context.ownership.record, context.placement, is_owner=operates, is_running=is_running)
+        self._review_retreat(operates=operates)
         self._shutdown.run_if(situation.is_shutting_down)
         if not operates:
             self._resignation = None
         elif context.awaits_others and context.timer.reached(context.copy.entered_at + AWAIT_S):
             self._resignation = Stop(Purpose.MOVE, f"the service had to wait for {context.placement.awaited[0]}")
+
+    def _review_retreat(self, *, operates: bool) -> None:
+        context = self._context
+        placement = context.placement
+        # Elsewhere it could not start before the services that it needs.
+        is_free = not (context.is_pinned or placement.awaited or context.incidents.refuses_move)
+        # Right after a claim, the placement still tells of the former owner.
+        is_current = placement.standing.owner == context.nodeid
+        plight = placement.eligibility.plight if is_free and is_current else None
+        is_stopping = context.state is State.STOPPING or context.state in INACTIVE
+        self._retreat.update(plight, is_owner=operates, is_stopping=is_stopping)
 
     def note_refusal(self) -> None:
         """Take note that a stop for a move has left the service here."""
@@ -117,6 +131,8 @@ class Leaving:
             return self._because(Purpose.MOVE, obstacle)
         if self._resignation or is_pinned:
             return self._resignation
+        if self._retreat.due:
+            return self._because(Purpose.MOVE, self._retreat.due.evidence)
         return context.failback.due
 
     def is_put_off(self, stop: Stop, situation: Situation) -> bool:

@@ -18,7 +18,7 @@ class Effect(StrEnum):
     LAST_RESORT = "last-resort"
     """A start is not expected to work, but trying does no harm. The node comes after the ready ones (OWN-32)."""
     LEAVES = "leaves"
-    """The same, and the owner hands the service over if another node is ready."""
+    """The same, and the owner hands the service over to a node that has the id in `Exposure.ruled_out` (OWN-40)."""
     BARS = "bars"
     """The node must not start the service. One that runs is left alone."""
     FAILS = "fails"

@@ -137,6 +137,10 @@ class Snapshot:
             self.fence_devices[int(name)] = document
         return ""
 
+    def reports_on(self, name: str) -> list[Fitness]:
+        """Return what each node has last reported about a service, however long ago."""
+        return [entries[name] for entries in self.fitness.values() if name in entries]
+
     def device_reports(self, nodeid: NodeId, present: Mapping[str, NodeId]) -> dict[NodeId, DeviceReport]:
         """Return what each present runner says about the current fence device of a node."""
         key = nodeid, self.versions.get(f"{FENCE_DEVICES}/{nodeid}")

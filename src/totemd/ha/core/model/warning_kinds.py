@@ -21,6 +21,12 @@ CUT_OFF: Final = "cut-off"
 PACKET_SIZE: Final = "packet-size"
 NO_GATEWAY: Final = "no-gateway"
 PORT_TAKEN: Final = "port-taken"
+NO_UPLINK: Final = "no-uplink"
+NOT_LISTENING: Final = "not-listening"
+UNVERIFIED: Final = "unverified"
+# The kinds of warning about a running service that does not do all of its work.
+JOB_FAILED: Final = "job-failed"
+DEAD_FILES: Final = "dead-files"
 # The kinds of warning about a guest: it fails its trial, does not execute, writes to a live snapshot, or cannot leave.
 UNSTARTABLE: Final = "unstartable"
 PAUSED_GUEST: Final = "paused"
@@ -49,6 +55,8 @@ UNFIT: Final = "unfit"
 """A part objects to a start, or a report of release 0.5.0 does not say what does."""
 NOT_EXAMINED: Final = "not-examined"
 FOLLOWED_CHECK: Final = "followed-check"
+NO_CARRIER: Final = "no-carrier"
+"""The interface of one of the owner's addresses has lost its carrier."""
 
 
 def kind_of(warning: str) -> str:

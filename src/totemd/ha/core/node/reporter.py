@@ -50,7 +50,13 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
             ),
             units=units,
             observation=replace(seen, evidence=seen.evidence[: length // 4], obstacle=seen.obstacle[: length // 4]),
-            exposure=replace(exposure, listeners=exposure.listeners[:count], mirrors=exposure.mirrors[:count]),
+            exposure=replace(
+                exposure,
+                listeners=exposure.listeners[:count],
+                mirrors=exposure.mirrors[:count],
+                ruled_out=exposure.ruled_out[:count],
+                jobs=exposure.jobs[:count],
+            ),
         )
     return short
 

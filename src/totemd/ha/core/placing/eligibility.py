@@ -16,6 +16,7 @@ from totemd.ha.core.model.observation import (
     unable,
 )
 from totemd.ha.core.model.warning_kinds import UNGUARDED, UNSTARTABLE
+from totemd.ha.core.placing.refuges import plight_of
 from totemd.ha.core.placing.risks import accepts_second_copy
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
@@ -55,6 +56,11 @@ class Eligibility:
         """The candidates on which a start is not expected to work (OWN-32)."""
         self.least_likely = {nodeid for nodeid in self.last_resorts if self.forecast(nodeid).ability is Ability.UNABLE}
         """Those of them that are known to lack something, such as a program."""
+        last_owner = standing.record.owner.nodeid if standing.record else 0
+        self.plight = plight_of(
+            last_owner, sightings.fitness, definition.acknowledged, self.candidates, self.last_resorts
+        )
+        """Why the service should leave the node that has it, or has just had it; usually None."""
 
     # What rules a node out
 

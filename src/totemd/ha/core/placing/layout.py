@@ -115,6 +115,8 @@ class Layout:
             nodes = _least(nodes, self._passed_over.__contains__)
         if first in nodes:
             return [first]
+        if plight := placement.eligibility.plight:
+            nodes = [nodeid for nodeid in nodes if nodeid in plight.refuges] or nodes
         if placement.eligibility.last_resorts:
             nodes = _least(nodes, placement.eligibility.last_resorts.__contains__)
             nodes = _least(nodes, placement.eligibility.least_likely.__contains__)

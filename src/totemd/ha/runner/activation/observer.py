@@ -43,6 +43,7 @@ class Observer:
         # Of two failures, the earlier source's is reported.
         own = self.stalls, self.mounts, self.drbd, self.guests, parts.units.payloads, parts.units.supervised
         self._board = host.scheduler.board(own, results_changed)
+        self._reports = partial(host.reports, parts.name)
         self._has_scope = False
         self.seen = UNEXAMINED
         """The last look at the service's parts."""
@@ -80,6 +81,7 @@ class Observer:
                 units.states,
                 parts.systemd,
                 self.exposed,
+                self._reports,
             )
         )
 
@@ -87,6 +89,7 @@ class Observer:
         """Read the parts that follow events. `error` says why the last look has failed."""
         self._of_events = Observation(conditions=(*self._bars(), *self._warnings(), *others))
         self._blindness = self._why_blind(error)
+        self.exposed.update(ruled_out=self._parts.addresses.ruled_out)
 
     def close(self) -> None:
         self.drbd.follow(())

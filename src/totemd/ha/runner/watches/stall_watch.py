@@ -146,6 +146,9 @@ class StallWatch(ServiceSource):
         disks -= {verdict.stalled_disk for verdict in verdicts.values()}
         for disk in sorted(disks):
             yield Condition(STALLED_DISK, disk, f"the disk {disk} has stalled", harms_clients=True)
+        for disk in sorted(set().union(*map(self._stalls.unwatched, self._used))):
+            evidence = f"a stall of the disk {disk} would go unnoticed, because it keeps no statistics"
+            yield Condition(UNWATCHED, disk, evidence, remedy=f"run: echo 1 > /sys/block/{disk}/queue/iostats")
 
     async def _drop_peer(self, name: str) -> None:
         self._log(f"disconnecting DRBD resource {name}, whose peer's disk has stalled")

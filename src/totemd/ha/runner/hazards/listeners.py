@@ -1,0 +1,214 @@
+"""Finds running services whose programs do not listen on their floating addresses, and so refuse the clients."""
+
+import os
+import socket
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import ip_address, ip_interface
+from typing import Final
+from urllib.parse import urlsplit
+
+from totemd.ha.core.model.conditions import Condition
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.warning_kinds import NOT_LISTENING, UNVERIFIED
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.audits import reachability
+from totemd.ha.runner.audits.reachability import Bound
+from totemd.ha.runner.sources.source import HostSource, Watched
+from totemd.host.addresses import LOOPBACK_INDEX
+from totemd.host.clock import clock
+from totemd.host.processes import EXAMINED_MAX, cgroup_processes
+from totemd.host.shortage.failures import unless_shortage
+from totemd.ownership.states import State
+from totemd.record import record
+
+CONFIRM_S: Final = 9.0
+"""How long a finding must hold. A program may open its ports one by one, or close them for a reload."""
+NAMED_MAX: Final = 4
+
+
+@record
+class Server:
+    """What the configuration says about a running service."""
+
+    resources: Resources
+    units: tuple[str, ...]
+    socket_ports: frozenset[int] = frozenset()
+    """The ports of its socket units, on which systemd listens for it."""
+    handing_over: str = ""
+    """A unit whose payload runs outside its cgroup."""
+
+
+@record
+class Sight:
+    """The sockets that are known to work for a service."""
+
+    own: tuple[Bound, ...] = ()
+    of_helpers: tuple[Bound, ...] = ()
+    """Those of its shared units, such as a proxy that runs on every node."""
+    blind_spot: str = ""
+    """Why it may have further ones."""
+
+
+def _receives(bound: Bound, ip: str) -> bool:
+    wildcard = "::" if ":" in ip else "0.0.0.0"
+    return bound.address in (ip, wildcard) and bound.interface != LOOPBACK_INDEX
+
+
+def _is_for_replies(bound: Bound, ephemeral: range) -> bool:
+    """Return whether a socket may be a client's. With UDP, only the port hints at that."""
+    return bound.protocol == socket.IPPROTO_UDP and bound.port in ephemeral
+
+
+def _checked(url: str) -> tuple[str, int]:
+    """Return the address and port that a check asks, as far as its URL has them."""
+    parts = urlsplit(url)
+    port = parts.port or {"http": 80, "https": 443}.get(parts.scheme, 0)
+    with suppress(ValueError):
+        return str(ip_address(parts.hostname or "")), port
+    return "", port
+
+
+def _is_served(ip: str, server: Server, sight: Sight, servers: Collection[Bound]) -> bool:
+    checked_ip, checked_port = _checked(server.resources.check)
+    if checked_ip == ip:
+        return True
+    for bound in servers:
+        if not _receives(bound, ip):
+            continue
+        if bound in sight.own or bound in sight.of_helpers:
+            return True
+        # Such a socket is a proxy's, as for a container's published port. Time servers bind UDP on every address.
+        if bound.protocol == socket.IPPROTO_TCP and (bound.address == ip or bound.port == checked_port):
+            return True
+    return False
+
+
+def _listed(sockets: Collection[Bound]) -> str:
+    names = set()
+    for bound in sockets:
+        address = f"[{bound.address}]" if ":" in bound.address else bound.address
+        suffix = "/udp" if bound.protocol == socket.IPPROTO_UDP else ""
+        names.add(f"{address}:{bound.port}{suffix}")
+    more = " and others" if len(names) > NAMED_MAX else ""
+    return ", ".join(sorted(names)[:NAMED_MAX]) + more
+
+
+def judge(server: Server, sight: Sight, sockets: Collection[Bound], ephemeral: range) -> Iterator[Condition]:
+    """Yield a condition for each floating address on which nothing is seen to take the service's clients.
+
+    `sockets` are all of the host's. A service that is seen to have none is no server, such as a router or a worker.
+    """
+    servers = [bound for bound in sockets if not _is_for_replies(bound, ephemeral)]
+    own = [bound for bound in sight.own if bound in servers and not ip_address(bound.address).is_multicast]
+    for address in server.resources.addresses:
+        ip = str(ip_interface(address).ip)
+        if _is_served(ip, server, sight, servers):
+            continue
+        blind_spot = sight.blind_spot
+        if own and not blind_spot and any(_receives(bound, ip) for bound in sight.own):
+            blind_spot = f"it listens only on {_listed(own)}, apart from a UDP port that may be for replies"
+        if blind_spot:
+            evidence = f"nothing is seen to listen on {ip}, and {blind_spot}"
+            yield Condition(UNVERIFIED, ip, evidence, is_certain=False)
+        elif own:
+            wildcard = "::" if ":" in ip else "0.0.0.0"
+            evidence = f"nothing listens on {ip}: the service listens only on {_listed(own)}"
+            remedy = f"configure it on all nodes to listen on {wildcard} or {ip}"
+            yield Condition(NOT_LISTENING, ip, evidence, remedy=remedy, harms_clients=True)
+
+
+def _has_own_network(pids: Collection[int]) -> bool:
+    ours = os.readlink("/proc/self/ns/net")
+    for pid in sorted(pids)[:EXAMINED_MAX]:
+        with unless_shortage():
+            if os.readlink(f"/proc/{pid}/ns/net") != ours:
+                return True
+    return False
+
+
+def look_at(server: Server, pids: Mapping[str, set[int]], sockets: Collection[Bound], *, is_thorough: bool) -> Sight:
+    """Find a service's sockets, given the processes of each unit. Raises OSError."""
+
+    def held_by(processes: set[int]) -> set[int]:
+        if is_thorough:
+            return set(reachability.socket_inodes(processes, None))
+        return set(reachability.socket_inodes(sorted(processes)[:EXAMINED_MAX]))
+
+    processes = {pid for unit in server.units for pid in pids.get(unit, ())}
+    held = held_by(processes)
+    shared = held_by({pid for unit in server.resources.shared for pid in pids.get(unit, ())})
+    own = tuple(bound for bound in sockets if bound.inode in held or bound.port in server.socket_ports)
+    blind_spot = ""
+    if server.handing_over:
+        blind_spot = f"the payload of {server.handing_over} runs outside its unit"
+    elif not own and _has_own_network(processes):
+        # podman would hold each published port on the host.
+        blind_spot = "the service has a network of its own, to which the host may forward the address"
+    return Sight(own, tuple(bound for bound in sockets if bound.inode in shared), blind_spot)
+
+
+class Listeners(HostSource):
+    topic = "listeners"
+
+    def __init__(self) -> None:
+        self._sockets: list[Bound] = []
+        self._sound: dict[str, Server] = {}
+        """The services that had no condition. Their processes need no search while the host's sockets stay the same."""
+        self._found_at: dict[tuple[str, str], float] = {}
+        """Since when each service has had each condition, by its id."""
+
+    def concerns(self, service: Watched) -> bool:
+        resources = service.definition.resources
+        # With a followed check, the server runs on every node, and is none of the units.
+        has_server = resources.addresses and resources.units and not service.definition.follow
+        return service.state is State.RUNNING and bool(has_server)
+
+    async def examine(self, services: Sequence[Watched]) -> dict[str, list[Condition]]:
+        servers = {service.name: await _describe(service) for service in services}
+        found = await self.in_thread(self._find, servers)
+        now = clock()
+        keys = [(name, condition.id) for name in found for condition in found[name]]
+        self._found_at = {key: self._found_at.get(key, now) for key in keys}
+        confirmed = {key for key, at in self._found_at.items() if now >= at + CONFIRM_S}
+        return {name: [one for one in found[name] if (name, one.id) in confirmed] for name in found}
+
+    def _find(self, servers: Mapping[str, Server]) -> dict[str, list[Condition]]:
+        ephemeral = reachability.ephemeral_ports()
+        sockets = [*reachability.bound_sockets(socket.IPPROTO_TCP), *reachability.bound_sockets(socket.IPPROTO_UDP)]
+        lasting = sorted(bound for bound in sockets if not _is_for_replies(bound, ephemeral))
+        known = self._sound if lasting == self._sockets else {}
+        due = {name: server for name, server in servers.items() if server != known.get(name)}
+        pids: dict[str, set[int]] = defaultdict(set)
+        units = {unit for server in due.values() for unit in (*server.units, *server.resources.shared)}
+        for cgroup, unit in cgroups.find(units).items():
+            pids[unit] |= cgroup_processes(cgroup)
+        found = {}
+        for name, server in due.items():
+            # Servers open their ports early, so a few descriptors usually clear them.
+            for is_thorough in (False, True):
+                sight = look_at(server, pids, sockets, is_thorough=is_thorough)
+                found[name] = list(judge(server, sight, sockets, ephemeral))
+                if sight.own and not found[name]:
+                    break
+        self._sockets = lasting
+        self._sound = {name: server for name, server in servers.items() if not found.get(name)}
+        return found
+
+
+async def _describe(service: Watched) -> Server:
+    members = service.scope.members
+    resources = service.definition.resources
+    ports = set()
+    for name in (*members, *resources.shared):
+        if name.endswith(".socket") and "@." not in name:
+            for kind, place in await service.systemd.get(name, "Socket", "Listen"):
+                port = place.partition("%")[0].rpartition(":")[2]
+                if kind in ("Stream", "Datagram") and port.isdecimal() and not place.startswith(("/", "@", "vsock")):
+                    ports.add(int(port))
+    handing_over = next((name for name, member in members.items() if member.unit.handover), "")
+    return Server(resources, tuple(members), frozenset(ports), handing_over)
+
+
+SOURCE = Listeners
