@@ -132,7 +132,7 @@ def test_a_report_that_fits_is_not_shortened():
     cluster, node = running()
     node.warnings = tuple(Caveat(f"w:{number}", "x" * 900) for number in range(30))
     cluster.run()
-    assert cluster.placement.fitness[1].warnings == node.warnings
+    assert cluster.placement.sightings.fitness[1].warnings == node.warnings
 
 
 def test_a_definition_that_is_written_again_does_not_disturb_the_workload():

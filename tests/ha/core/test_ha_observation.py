@@ -163,7 +163,7 @@ def test_a_possible_copy_prevents_a_takeover(way_out):
     cluster.run()
     assert "service_failover.unobserved" in findings(cluster)
     assert "may be active on n2 (no answer)" in status(cluster).no_takeover
-    assert cluster.placement.fitness[2].stray, "release 0.4.0 must wait too"
+    assert cluster.placement.sightings.fitness[2].stray, "release 0.4.0 must wait too"
     owner.term = ""
     assert cluster.run(100) == []
     assert "acknowledge web unobserved:2" in status(cluster).reason
@@ -171,7 +171,7 @@ def test_a_possible_copy_prevents_a_takeover(way_out):
         cluster.nodes[2].probed = CLEAR
     elif way_out == "acknowledgement":
         cluster.change(acknowledged=("unobserved:2",))
-        assert not cluster.placement.unobserved
+        assert not cluster.placement.sightings.unobserved
     else:
         cluster.nodes[2].has_runner = False
     assert cluster.run() == [3]

@@ -335,7 +335,7 @@ def test_a_running_guest_moves_only_to_a_qemu_that_is_known_to_be_as_new(cluster
             services = (Fitness("web", exposure=Exposure(qemu_version=version)),)
             cluster.put(f"{NODES}/{nodeid}", encode(replace(cluster.snapshot.reports[nodeid], services=services)))
         source, target = versions
-        candidates = place(cluster, replace(WEB, allow=(1, 2), request=request)).candidates
+        candidates = place(cluster, replace(WEB, allow=(1, 2), request=request)).eligibility.candidates
         assert candidates == ([1, 2] if target >= source else [1])
 
 

@@ -40,7 +40,7 @@ def check_writes(view: View, writes: Mapping[str, object]) -> None:
         new = writes.get(f"{DEFINITIONS}/{name}", old)
         if old is None or not isinstance(new, Definition):
             continue
-        able = set(view.placement(name).candidates)
+        able = set(view.placement(name).eligibility.candidates)
         moves_soon = _has_better(view, new, able | (before - after)) and not _has_better(view, old, able)
         if moves_soon or here in after - before or _takes_down(view, old, new):
             managed = (unit.name for node in view.service(name).nodes if node.nodeid == here for unit in node.units)
