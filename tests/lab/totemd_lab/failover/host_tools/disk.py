@@ -20,7 +20,8 @@ APT = (
     "apt-get -qqy -o Dir::Etc::sourcelist=/dev/null -o Dir::Etc::sourceparts=- -o Dpkg::Use-Pty=0"
 )
 PREPARE = """\
-rm -rf /lab/bin/* /usr/local/sbin/totem* /usr/local/lib/systemd/system/* /etc/tmpfiles.d/totemd.conf
+rm -rf /lab/bin/* /usr/local/sbin/totem* /etc/tmpfiles.d/totemd.conf
+rm -rf /usr/local/lib/systemd/system/* /usr/local/lib/systemd/system-generators
 echo $NAME >/etc/hostname
 """
 """Removes the lab's own totemd, which would shadow the package, and names the clone."""
