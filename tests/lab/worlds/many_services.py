@@ -68,7 +68,7 @@ def large_cluster(directory, nodes, services, lost=0):
             )
             for path, data in service_files(nodes, services).items():
                 files.change([{"do": "put", "path": path, "data": data}], caller=("root", "root"))
-        daemon.features = ["hosts"]
+        daemon.version = __version__
         daemon.on("history_track", {})
         for request, reply in daemon_replies(nodes, lost).items():
             daemon.on(request, reply)
