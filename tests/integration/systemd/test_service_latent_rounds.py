@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(600), p
     ("fault", "event", "prediction"),
     [
         ("listens-on-loopback@owner", "client", "outage"),
-        ("lost-bridge-uplink@owner", "power-cut", "takeover"),
+        ("lost-bridge-uplink@owner", "client", "served"),
         ("full-run@standbys", "power-cut", "no takeover"),
         ("full-disk@standby", "add", "served"),
         ("little-memory@standbys", "drain", "overcommitted"),

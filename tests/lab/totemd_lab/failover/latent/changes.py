@@ -90,7 +90,7 @@ class Redefinition:
         expected = set()
         for name in _SERVICES & reading.services.keys():
             definition = reading.services[name]["definition"]
-            if reading.state(name) != ("running" if definition["started"] else "stopped"):
+            if definition is None or reading.state(name) != ("running" if definition["started"] else "stopped"):
                 return "endless wait", f"{name} is still {reading.state(name)}"
             if definition["started"]:
                 expected |= {(unit, reading.owner(name)) for unit in definition["resources"]["units"]}
@@ -107,7 +107,7 @@ class Redefinition:
         return "/lab/out/services.toml"
 
     def _import(self, units: dict[str, list[str]]) -> str:
-        """Return the command that imports a backup in which the two services have these units, or do not exist."""
+        """Return the command that imports a backup in which the two services have these units, or are left out."""
         out = self._desk.out
         with tarfile.open(out / "before.tar") as before, tarfile.open(out / "after.tar", "w") as after:
             for member in before:
@@ -136,10 +136,12 @@ class Redefinition:
     def remove(self) -> str:
         return f"service remove {self._giver} --timeout 60"
 
-    def remove_by_import(self) -> str:
-        return self._import({self._taker: ["idle.service"]})
+    def remove_file(self) -> str:
+        return f"files rm /totemd-services/definitions/{self._giver}"
 
     def merge_by_import(self) -> str:
+        # An import keeps the services that the backup lacks.
+        self._must(self.remove_file())
         return self._import({self._taker: ["idle.service", "kept.service", SLOW]})
 
 
@@ -148,7 +150,7 @@ CHANGES: dict[str, Callable[[Redefinition], str]] = {
     "pass-by-import": Redefinition.pass_by_import,
     "drop-unit": Redefinition.drop_unit,
     "remove": Redefinition.remove,
-    "remove-by-import": Redefinition.remove_by_import,
+    "remove-file": Redefinition.remove_file,
     "merge-by-import": Redefinition.merge_by_import,
 }
 EVENTS = [f"{change}-while-{phase}" for change in CHANGES for phase in PHASES]
