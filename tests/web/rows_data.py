@@ -160,7 +160,8 @@ def begin_move(admin):
 
 def fates(cluster, values, result):
     rows = result.get("forecast", result)["services"]
-    return [(row["name"], row["outcome"], row["nodeid"]) for row in rows] == [("app", "moves", 2)]
+    # This cluster has two nodes and no witness.
+    return [(row["name"], row["outcome"], row["lack"]) for row in rows] == [("app", "down", "voters")]
 
 
 AUTHOR = "root on hake"

@@ -397,7 +397,7 @@ def test_an_abandoned_service_moves_at_once_if_it_can(allow, successor):
     cluster, owner = running(allow=allow)
     owner.abandoned, owner.condition = True, State.FAILED
     assert cluster.run(0.5) == [successor]
-    assert (cluster.placement.obstacle(1), cluster.placement.fitness[1].failures) == ("", 0)
+    assert (cluster.placement.eligibility.obstacle(1), cluster.placement.sightings.fitness[1].failures) == ("", 0)
 
 
 def test_a_failure_for_want_of_the_shared_mount_is_not_counted():
@@ -406,7 +406,7 @@ def test_a_failure_for_want_of_the_shared_mount_is_not_counted():
     for _ in range(3):
         owner.condition = State.FAILED
         assert cluster.run() == [1]
-    assert cluster.placement.fitness[1].failures == 0
+    assert cluster.placement.sightings.fitness[1].failures == 0
 
 
 def test_the_return_of_the_shared_mount_forgives_only_the_failures_without_it():
@@ -415,10 +415,10 @@ def test_the_return_of_the_shared_mount_forgives_only_the_failures_without_it():
         owner.lacks_mount = lacks_mount
         owner.condition = State.FAILED
         assert cluster.run() == [successor]
-    assert cluster.placement.fitness[1].failures == 2
+    assert cluster.placement.sightings.fitness[1].failures == 2
     owner.lacks_mount = False
     cluster.run()
-    assert cluster.placement.fitness[1].failures == 1
+    assert cluster.placement.sightings.fitness[1].failures == 1
 
 
 def test_an_abandoned_service_returns_if_no_candidate_takes_it():
@@ -443,10 +443,10 @@ def test_a_stop_after_the_earliest_takeover_is_reported_once_the_daemon_is_back(
     cluster.run()
     told = [text for event, text in owner.notes if event == "failed"]
     assert [f"two nodes for up to {twice} s" in text for text in told] == [True] * bool(twice)
-    assert [one.text for one in cluster.placement.fitness[1].warnings] == told
+    assert [one.text for one in cluster.placement.sightings.fitness[1].warnings] == told
     cluster.put(f"{DEFINITIONS}/web", encode(Definition(Resources(("a.service",)), terms=terms, request=1)))
     cluster.run()
-    assert [one.text for one in cluster.placement.fitness[1].warnings] == told
+    assert [one.text for one in cluster.placement.sightings.fitness[1].warnings] == told
 
 
 @pytest.mark.parametrize("has_news", [False, True])
@@ -477,15 +477,19 @@ def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_ad
     cluster = RunnerWorld(revision=1)
     standby = cluster.nodes[2]
     standby.condition = State.STRAY
-    assert (cluster.run(), standby.condition, cluster.placement.fitness[2].warnings) == ([1], State.STOPPED, ())
+    assert (cluster.run(), standby.condition, cluster.placement.sightings.fitness[2].warnings) == (
+        [1],
+        State.STOPPED,
+        (),
+    )
     if after_reboot:
         standby.restart()
     standby.condition = State.STRAY
     assert (cluster.run(STRAY_WARNING_S), standby.condition) == ([], State.STOPPED)
     assert standby.notes[-1] == ("stopped", "the service was started outside the cluster's control (details)")
-    assert [one.id for one in cluster.placement.fitness[2].warnings] == ["stray:web"]
+    assert [one.id for one in cluster.placement.sightings.fitness[2].warnings] == ["stray:web"]
     cluster.run(STRAY_WARNING_S / 10)
-    assert cluster.placement.fitness[2].warnings == ()
+    assert cluster.placement.sightings.fitness[2].warnings == ()
 
 
 @pytest.mark.parametrize("condition", [State.STOPPING, State.BLOCKED])
@@ -529,7 +533,7 @@ def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(se
     cluster.run()
     cluster.change(**settings)
     assert (cluster.run(), cluster.record.terms.mode, cluster.record.escapes) == ([], mode, mode == MANUAL)
-    assert bool(cluster.placement.fitness[1].warning) == ("acknowledged" not in settings)
+    assert bool(cluster.placement.sightings.fitness[1].warning) == ("acknowledged" not in settings)
     del cluster.nodes[1]
     assert cluster.run(20, 100) == ([] if mode == MANUAL else [2])
 
@@ -553,11 +557,11 @@ def test_a_late_write_is_called_a_failure_only_without_the_owners_store(absent_s
 def test_a_dead_service_leaves_an_owner_without_a_store_and_the_others_stay(has_store, hangs):
     cluster, owner = running(3)
     owner.has_store, owner.store_hangs, owner.condition = has_store, hangs, State.PAUSED
-    assert (cluster.run(2.5), cluster.placement.signalled_state) == ([], "waiting")
+    assert (cluster.run(2.5), cluster.placement.standing.signalled_state) == ([], "waiting")
     owner.condition = State.FAILED
-    assert (cluster.run(60), cluster.placement.signalled_state) == ([1], "running")
+    assert (cluster.run(60), cluster.placement.standing.signalled_state) == ([1], "running")
     owner.is_slow, owner.condition = True, State.FAILED
-    assert (cluster.run(60), cluster.placement.signalled_state) == ([], "stopping")
+    assert (cluster.run(60), cluster.placement.standing.signalled_state) == ([], "stopping")
     owner.condition = State.STOPPED
     assert cluster.run(0.5) == [2]
     owner.has_store, owner.store_hangs = True, False
@@ -582,14 +586,14 @@ def test_a_signal_that_lingers_does_not_release_a_later_service_of_the_same_name
     for _ in range(2):
         owner.condition = State.FAILED
         cluster.run(3)
-    assert cluster.placement.released
+    assert cluster.placement.standing.released
     owner.runner.entry, owner.has_store = owner.runner.entry().__bytes__, True
     definition = cluster.files[f"{DEFINITIONS}/web"][1]
     del cluster.files[f"{DEFINITIONS}/web"], cluster.files[f"{OWNERS}/web"]
     cluster.run()
     cluster.put(f"{DEFINITIONS}/web", definition)
     cluster.put(f"{OWNERS}/web", encode(reservation(1, Terms())))
-    assert (cluster.run(), cluster.placement.released) == ([1], False)
+    assert (cluster.run(), cluster.placement.standing.released) == ([1], False)
 
 
 def test_a_standby_without_a_store_holds_up_a_start_only_while_its_copy_lasts():
@@ -667,7 +671,7 @@ def test_a_restart_happens_once_in_place_and_is_no_failure():
         assert (cluster.run(), cluster.record.state) == ([], "stopping")
         owner.condition = State.STOPPED
         assert (cluster.run(), cluster.record.state, cluster.record.request) == ([1], "running", request)
-    assert cluster.placement.fitness[1].failures == 0
+    assert cluster.placement.sightings.fitness[1].failures == 0
     del cluster.nodes[1]
     assert cluster.run(10) == [2]
 
@@ -709,7 +713,7 @@ def test_the_long_terms_end_if_the_daemon_does_not_stop_or_does_not_return(term,
 def test_a_leaving_runner_gives_its_reason():
     cluster, owner = running()
     owner.runner.leave("of an upgrade")
-    assert (cluster.run(), cluster.placement.obstacle(1)) == ([2], "of an upgrade")
+    assert (cluster.run(), cluster.placement.eligibility.obstacle(1)) == ([2], "of an upgrade")
     assert cluster.record.reason == "n1 released the service because of an upgrade"
     assert (cluster.run(PROVEN_S + 60), cluster.record.reason) == ([], "it has not moved or restarted recently")
 
@@ -749,4 +753,4 @@ def test_a_merely_suspected_copy_is_stopped_but_not_reported(monkeypatch, doubt,
     standby.condition = State.STRAY
     cluster.run()
     assert standby.condition is State.STOPPED
-    assert bool(cluster.placement.fitness[2].warnings) == is_reported
+    assert bool(cluster.placement.sightings.fitness[2].warnings) == is_reported

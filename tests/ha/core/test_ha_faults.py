@@ -190,7 +190,7 @@ def test_a_service_leaves_and_fails_back_in_any_order_of_node_ids(order):
         assert all(record.terms == Terms() for record in cluster.snapshot.owners.values())
     cluster.nodes[first].condition = State.FAILED
     assert cluster.run(0.5, 6) == [second]
-    assert cluster.placement.obstacle(first) == ""
+    assert cluster.placement.eligibility.obstacle(first) == ""
     assert cluster.run(FAILBACK_S, 1) + cluster.run(0.5, 6) == [first]
     assert (cluster.record.failbacks, cluster.record.failback_to, cluster.record.ran_on) == (1, first, first)
 
@@ -225,7 +225,7 @@ def test_a_node_reports_only_on_units_that_it_has_examined():
     cluster.nodes[2].condition = State.UNKNOWN
     cluster.change(resources=Resources(("b.service",)), revision=2)
     cluster.run(0.5, 4)
-    assert list(cluster.placement.fitness) == [3]
+    assert list(cluster.placement.sightings.fitness) == [3]
 
 
 def test_a_stop_without_quorum_says_so_and_the_end_of_a_block_allows_a_takeover_again():

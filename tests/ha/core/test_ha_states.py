@@ -128,7 +128,7 @@ def test_a_node_whose_trial_fails_gets_a_guest_only_as_the_last_resort():
             workload.warnings = (Caveat("unstartable:vm", "no bridge"),)
             cluster.nodes[nodeid].runner.workload_changed(name)
     cluster.change(prefer=(2,), failback=True)
-    assert (cluster.run(2 * FAILBACK_S, 20), cluster.placement.obstacle(2)) == ([], "no bridge")
+    assert (cluster.run(2 * FAILBACK_S, 20), cluster.placement.eligibility.obstacle(2)) == ([], "no bridge")
     owner.runner.leave()
     assert cluster.run(5, 20) == [2]
 
@@ -163,7 +163,7 @@ def test_failures_for_want_of_another_service_use_up_no_tries(down_s, fails):
             starts = cluster.run(1 if started else down_s, 10)
             restarts_now = moment == fails and started
             assert starts == ([1] if restarts_now else [])
-        assert (owner.condition, cluster.placement.fitness[1].failures) == (State.RUNNING, 0)
+        assert (owner.condition, cluster.placement.sightings.fitness[1].failures) == (State.RUNNING, 0)
 
 
 def test_a_lost_watchdog_stops_a_service_also_while_the_other_is_down():

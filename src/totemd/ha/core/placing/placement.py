@@ -4,7 +4,6 @@ There is no central manager: every node computes the same result from the same s
 """
 
 from collections.abc import Mapping
-from typing import Any
 
 from totemd.ha.core.model.conditions import bar_among
 from totemd.ha.core.model.definitions import Definition
@@ -61,13 +60,6 @@ class Placement:
         """Those of the services in `Definition.after` that do not run."""
         self.dependents: set[NodeId] = set()
         """The nodes that would have to stop a service before this one."""
-
-    def __getattr__(self, name: str) -> Any:
-        """Serve the callers that do not name the part yet."""
-        for part in ("sightings", "standing", "eligibility"):
-            if hasattr(vars(self).get(part), name):
-                return getattr(vars(self)[part], name)
-        raise AttributeError(name)
 
     def _find_target(self) -> NodeId:
         if self.standing.is_requested and self.definition.target in self.eligibility.candidates:
