@@ -6,6 +6,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from markers import slow
+from totemd.client.records import Votes
 from totemd.documents import encode
 from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.lifecycle.failback import FAILBACK_S, PROVEN_S
@@ -546,7 +547,7 @@ def test_a_late_write_is_called_a_failure_only_without_the_owners_store(absent_s
     cluster, owner = running(3)
     owner.store_hangs, owner.condition = True, State.PAUSED
     cluster.run(2.5)
-    ring = MagicMock(members=(), quorum_overlap="not examined", witness=None)
+    ring = MagicMock(members=(), quorum_overlap="not examined", witness=None, votes=Votes(3, 3, 3, 2), witness=None)
     replicas = [Replica(nodeid=nodeid, here=nodeid not in absent_stores) for nodeid in cluster.nodes]
     view = View(cluster.snapshot, ring, (), cluster.present, "", replicas, entries=cluster.entries)
     service = view.service("web")
