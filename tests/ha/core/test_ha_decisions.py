@@ -547,7 +547,7 @@ def test_a_late_write_is_called_a_failure_only_without_the_owners_store(absent_s
     cluster, owner = running(3)
     owner.store_hangs, owner.condition = True, State.PAUSED
     cluster.run(2.5)
-    ring = MagicMock(members=(), quorum_overlap="not examined", witness=None, votes=Votes(3, 3, 3, 2), witness=None)
+    ring = MagicMock(members=(), quorum_overlap="not examined", witness=None, votes=Votes(3, 3, 3, 2))
     replicas = [Replica(nodeid=nodeid, here=nodeid not in absent_stores) for nodeid in cluster.nodes]
     view = View(cluster.snapshot, ring, (), cluster.present, "", replicas, entries=cluster.entries)
     service = view.service("web")
