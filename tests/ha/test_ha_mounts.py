@@ -161,6 +161,13 @@ def test_only_an_unintended_read_only_state_is_a_fault(tmp_path, options, super_
     assert [bool(fault(one, host)) for one in host] == [has_failed] * 2
 
 
+def test_an_automount_point_is_not_a_mounted_file_system(monkeypatch):
+    data = mount(3, "/data")
+    trap = data._replace(id=2, kind="autofs", source="systemd-1")
+    monkeypatch.setattr(table, "each_mount", lambda _: [trap, data])
+    assert table.read() == [data]
+
+
 def test_only_the_swap_files_and_exports_of_a_dataset_are_released(tmp_path, monkeypatch):
     host, calls = [mount(2, "/a b"), mount(3, "/export"), mount(4, "/a b2", source="tank/other")], []
     (tmp_path / "swaps").write_text("Filename\tType\n/a\\040b/swap  file\n/a\\040b2/swap  file\n/dev/sda2 partition\n")

@@ -4,6 +4,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 import threading
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd.ha.runner import cgroups
 from totemd.host.mounts import Mount, each_mount, parse_mount
 from totemd.host.processes import ProcessStat, process_stat
 
@@ -67,3 +69,19 @@ def test_a_thread_has_its_own_status():
     thread.start()
     thread.join()
     assert states == ["R"]
+
+
+def test_the_flags_tell_a_fork_from_a_program():
+    code = "import os; pid = os.fork(); pid and print(pid, flush=True); os.read(0, 1); pid and os.wait()"
+    with subprocess.Popen([sys.executable, "-Sc", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        fork = int(program.stdout.readline())
+        flags = [process_stat(pid).flags & cgroups._PF_FORKNOEXEC for pid in (program.pid, fork)]
+    assert flags == [0, cgroups._PF_FORKNOEXEC]
+
+
+def test_a_zombie_counts_as_ended():
+    with subprocess.Popen(["sh", "-c", "read line"], stdin=subprocess.PIPE) as child:
+        assert cgroups.start_time(child.pid) == process_stat(child.pid).start_time
+        child.stdin.close()
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+        assert (process_stat(child.pid).state, cgroups.start_time(child.pid)) == ("Z", 0)

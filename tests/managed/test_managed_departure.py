@@ -7,7 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.managed.completion import CompletionPlanner
-from totemd.managed.departure import Action, Stores, next_step, read_only_advice, vote_obstacle, witness_obstacle
+from totemd.managed.departure import (
+    Action,
+    Passing,
+    Stores,
+    next_step,
+    read_only_advice,
+    vote_obstacle,
+    witness_obstacle,
+)
 from totemd.managed.editing.nodelist import mark_leaving, remove_node, set_votes
 from totemd.managed.vote_warnings import about_change, equal_votes, side_without_files
 from totemd.record import replace
@@ -133,3 +141,12 @@ def test_a_lenient_quorum_option_is_warned_of_once(nodes, option):
     (warning,) = about_change(loaded(text), lenient)
     assert f"quorum.{option}" in warning
     assert about_change(lenient, lenient) == []
+
+
+def test_only_the_wait_for_changing_replicas_passes_by_itself():
+    configuration = loaded(cluster(nodes=3))
+    changing = stores((1, 2, 3), (1, 2, 3), is_settled=False)
+    stopped = stores((1, 2, 3), (1, 3))
+    steps = [next_step(configuration, (1, 2, 3), known, 3) for known in (changing, stopped)]
+    assert [step.action for step in steps] == [Action.WAIT] * 2
+    assert [isinstance(step.reason, Passing) for step in steps] == [True, False]

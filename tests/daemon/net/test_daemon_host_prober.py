@@ -110,3 +110,12 @@ def test_a_refused_tcp_connection_is_an_answer(transport: TransportSettings) -> 
         assert trio.run(prober.answers_tcp, "127.0.0.2", clock=trio.testing.MockClock())
     finally:
         prober.close()
+
+
+def test_the_daemons_port_is_probed_first(transport: TransportSettings, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If a host's rate limit allows one reply, that of the unused port would pass a dead daemon for a hung one."""
+    ports: list[int] = []
+    with closing(HostProber(transport, lambda *_: None)) as prober:
+        monkeypatch.setattr(prober, "send", lambda data, target: ports.append(target[1]))
+        prober.ask({2: [("127.0.0.2", transport.port)]}, {2: b"probe"})
+    assert ports == [transport.port, transport.port + UNUSED_PORT_OFFSET]
