@@ -806,7 +806,7 @@ def test_differences_reach_health_and_are_noted_once(tools):
         for _ in range(2):
             conditions = trio.run(service.examine, watched())
         node = SimpleNamespace(nodeid=1, conditions=shown_conditions(conditions, ()))
-        [finding] = service_checks._warnings(SimpleNamespace(name="data"), node, service_checks._HARMS)
+        [finding] = service_checks._harms(SimpleNamespace(name="data"), node)
         assert finding.code == ("services.differences" if step is verify else "services.overwritten")
         assert notes.pop() in finding.facts["text"]
         assert not notes

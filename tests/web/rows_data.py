@@ -159,7 +159,7 @@ def begin_move(admin):
 
 
 def fates(cluster, values, result):
-    rows = result.get("forecast", result)["services"]
+    rows = result["forecast"]["services"]
     # This cluster has two nodes and no witness.
     return [(row["name"], row["outcome"], row["lack"]) for row in rows] == [("app", "down", "voters")]
 

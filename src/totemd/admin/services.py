@@ -526,7 +526,7 @@ def undrain_node(session: Session, node: NodeName) -> ServiceChange:
 
 @operation(
     _steer(
-        "Rebalance",
+        "Rebalance the services",
         "service rebalance",
         "POST /rebalance",
         "that the services be rebalanced",
@@ -551,14 +551,24 @@ def rebalance_services(
     return _finish(session, change, wait_s, affected, advice, warnings, before)
 
 
+@record
+class NodeForecast:
+    """The forecast alone, under the same key as in the result of a drain."""
+
+    forecast: Forecast
+
+
 @operation(
     Declaration(
-        "Forecast", "node drain NODE --dry-run --as-failure", route="GET /nodes/{nodeid}/forecast", right="status"
+        "Forecast a node's failure",
+        "node drain NODE --dry-run --as-failure",
+        route="GET /nodes/{nodeid}/forecast",
+        right="status",
     )
 )
-def forecast_node(session: Session, node: NodeName, event: _Event = "failure") -> Forecast:
+def forecast_node(session: Session, node: NodeName, event: _Event = "failure") -> NodeForecast:
     """Say what would happen to quorum, the shared files and the services if a node failed or were drained now."""
-    return forecast_in(session.services.view(), node, Event(event))
+    return NodeForecast(forecast_in(session.services.view(), node, Event(event)))
 
 
 def forecast_in(view: View, node: str, event: Event) -> Forecast:
