@@ -179,7 +179,7 @@ def _steps(view: View, service: ServiceStatus) -> Iterator[str]:
         joining = "let one of its allowed nodes join, or " if can_join else ""
         yield f"{joining}run `totemctl service set {name} {options}`"
     fitness = view.placement(name).sightings.fitness.get(me)
-    if fitness and any(warning.id.startswith(f"{OUTDATED_DISK}:") for warning in fitness.warnings):
+    if fitness and any(one.kind == OUTDATED_DISK and one.is_warning for one in fitness.conditions):
         yield (
             "let DRBD connect to the other server's disk and finish its resync, unless that disk is lost; "
             f"if the service still waits, confirm the data with `totemctl service accept-data-loss {name}`"
