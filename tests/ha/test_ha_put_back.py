@@ -40,9 +40,13 @@ def state_with(files):
     return state
 
 
-def stored(state, steps, is_token=False):
+def admitted(state, steps, is_token=False):
     last = guarded(state, steps, is_token=is_token)[-1]
     return decode(Definition, last.data) if isinstance(last, Put) else SAVED
+
+
+def stored(state, steps, is_token=False):
+    return replace(admitted(state, steps, is_token), revision=0)
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -51,6 +55,19 @@ def test_the_commands_in_force_stay(way):
     state = state_with({PATH: Definition(Resources(("b.service",)), acknowledged=("stray:web",), **commands)})
     assert stored(state, WAYS[way]) == replace(SETTINGS, acknowledged=("frozen:a", "stray:web"), **commands)
     assert guarded(state, WAYS[way], is_token=False, may_add_check=True)[0] == CheckVersion(POLICY, 0)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_only_other_resources_get_a_new_revision(way):
+    """OWN-12. The revision in the copy may be one that the nodes have examined, with other units."""
+    other = Definition(Resources(("b.service",)), revision=900)
+    examined = OwnerRecord(Contender(), Terms(), examined=800)
+    assert admitted(state_with({PATH: other}), WAYS[way]).revision > 900
+    assert admitted(state_with({f"{OWNERS}/web": examined}), WAYS[way]).revision > 800
+    damaged = state_with({PATH: Policy()})
+    assert admitted(damaged, WAYS[way]).revision > damaged.tree.find(PATH).version
+    assert admitted(state_with({PATH: replace(SETTINGS, revision=7)}), WAYS[way]).revision == 7
+    assert admitted(state_with({}), WAYS[way]).revision == SAVED.revision
 
 
 def test_the_mount_and_tokens_are_treated_alike():

@@ -2,6 +2,7 @@
 
 A definition's file also holds the last move, restart, start or stop, and the runners of all releases obey whatever
 they find there. So the store replaces those fields when anything but a service operation writes the file.
+It also sets the revision, by which the runners tell whether all nodes have looked for the units (OWN-12).
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -11,7 +12,7 @@ from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.entry import DIRECTORY, FILE, split
 from totemd.files.core.steps import Put
 from totemd.files.core.tree import Tree
-from totemd.ha.core.model.definitions import Definition, Policy, validate_name
+from totemd.ha.core.model.definitions import Definition, Policy, same_resources, validate_name
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import is_momentary
 from totemd.ownership.migration import Manner
@@ -76,7 +77,24 @@ def content_for(tree: Tree, place: Names, data: bytes) -> bytes:
     owner = _stored(tree, OwnerRecord, f"{OWNERS}/{name}")
     policy = _stored(tree, Policy, POLICY) or Policy()
     harmless = without_commands(copy, current, owner, policy)
+    harmless = replace(harmless, revision=_revision(tree, name, copy, current, owner))
     return data if harmless == copy else encode(harmless)
+
+
+def _revision(tree: Tree, name: str, copy: Definition, current: Definition | None, owner: OwnerRecord | None) -> int:
+    """Return the revision in force, or for other resources one that no report and no owner record names."""
+    if current and same_resources(current.resources, copy.resources):
+        return current.revision
+    # A file's version bounds the revisions that it had, even if it is damaged now.
+    used = [entry.version for directory in (DEFINITIONS, OWNERS) if (entry := tree.find(f"{directory}/{name}"))]
+    if not used:
+        return copy.revision
+    # Files from another cluster's backup can have higher ones.
+    if current:
+        used.append(current.revision)
+    if owner:
+        used.append(owner.examined)
+    return max(used) + 1
 
 
 def corrections(tree: Tree, source: Names, destination: Names, written: Mapping[Names, bytes]) -> Iterator[Put]:

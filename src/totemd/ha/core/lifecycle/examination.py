@@ -19,9 +19,10 @@ def was_examined(definition: Definition, found: OwnerRecord | None) -> bool:
     """Return whether the owner record shows that the wait for this definition is over."""
     if found is None:
         return False
-    # Owners of release 0.2.0 do not record it.
+    # Owners of release 0.2.0 record neither. For later ones, 0 is the revision of a file that was written by hand.
+    is_unrecorded = not (found.examined or found.ran_on)
     runs = found.state == State.RUNNING and found.request == definition.request
-    return found.examined == definition.revision or (runs and not found.examined)
+    return found.examined == definition.revision or (runs and is_unrecorded)
 
 
 class Examination:
