@@ -87,13 +87,23 @@ CORES = {
         "files sim protocol/test_frozen_announcements.py test_moved.py",
         "files/store",
     ),
+    # ha/core has the lifecycle, the placement, and the model with its conditions, entries and observations.
     "ha": Core(
-        "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py ha/runner/watches/reading.py"
-        " ha/storage/counters.py ha/runner/watches/stall_watch.py"
-        " ha/runner/patience.py node/going.py client/_contending.py",
+        "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py"
+        " ha/storage/counters.py ha/runner/watches/stall_watch.py node/going.py client/_contending.py",
         "ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
-        " admin/test_admin_service_nodes.py firewall",
+        " admin/test_admin_service_nodes.py diagnosis/test_health_services.py firewall",
         "client/test_client_election.py",
+    ),
+    "sources": Core("ha/runner/sources", "ha/test_ha_sources.py ha/test_ha_probing.py ha/test_ha_stalls.py"),
+    "units": Core(
+        "ha/runner/scope.py ha/runner/patience.py",
+        "ha/test_ha_scope.py ha/test_ha_unit_waits.py ha/test_ha_inventory.py ha/test_ha_stop_order.py",
+    ),
+    "forecast": Core(
+        "ha/forecast",
+        "ha/core ha/test_ha_move_commands.py diagnosis/test_health_services.py diagnosis/test_health_witness.py"
+        " admin/test_admin_service_nodes.py",
     ),
     "drbd": Core("ha/storage/drbd", "ha/test_*drbd*.py sim/test_*drbd*.py", "ha/test_ha_drbd_store.py"),
 }
