@@ -214,16 +214,22 @@ async def test_a_start_does_not_use_a_scope_that_a_change_has_outdated(crowd):
     assert wait.cancelled_caught
 
 
-async def test_a_guard_is_written_once_the_disk_has_space_again(host, monkeypatch, autojump_clock):
+@pytest.fixture
+def virtual_time(monkeypatch, autojump_clock):
+    """The clock would jump while a thread works."""
+
     async def directly(function, *arguments, **_):
         return function(*arguments)
-
-    def fail(*_):
-        raise OSError(errno.ENOSPC, "full")
 
     for name in ("in_thread", "retry_in_thread"):
         monkeypatch.setattr(inventory_module, name, directly)
     monkeypatch.setattr(inventory_module.escapes, "in_thread", directly)
+
+
+async def test_a_guard_is_written_once_the_disk_has_space_again(host, monkeypatch, autojump_clock, virtual_time):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "full")
+
     with monkeypatch.context() as full:
         full.setattr(host_files, "install_guard", fail)
         await subscribe(host)
@@ -270,3 +276,22 @@ async def test_a_unit_passes_to_another_service_only_after_its_stop(crowd, taker
     crowd.inventory.forget(())
     await crowd.finish()
     assert (scope(taker).awaited, crowd.guarded()[unit]) == ({}, taker)
+
+
+async def test_the_wait_for_a_unit_begins_and_ends_without_other_news(crowd, autojump_clock, virtual_time):
+    """OWN-38. Two services pull in one unit, and the one that has it is removed."""
+    definitions = {name: Definition(Resources((f"{name}.service",))) for name in "ab"}
+    crowd.properties = {f"{name}.service": {"Wants": ["helper.service"]} for name in "ab"}
+    crowd.inventory.set_definitions(definitions)
+    crowd.subscribe("ab")
+    giver, taker = crowd.subscribers.values()
+    giver.is_stopping = False
+    giver.started_units = ("a.service", "helper.service")
+    await trio.sleep(60)
+    assert taker.rescoped.call_args.args[0].awaited == {}
+    crowd.inventory.set_definitions({"b": definitions["b"]})
+    await trio.sleep(1)
+    assert taker.rescoped.call_args.args[0].awaited == {"helper.service": "a"}
+    giver.started_units = ()
+    await trio.sleep(2 * inventory_module.AUDIT_S)
+    assert taker.rescoped.call_args.args[0].awaited == {}

@@ -1,5 +1,7 @@
 """OWN-39: the starts and stops of units end, whatever happens to the scope and however systemd treats the jobs."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 from hypothesis import example, given
@@ -7,10 +9,15 @@ from hypothesis import strategies as st
 from trio.testing import MockClock
 from unit_models import make_unit
 
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.ports import Purpose
 from totemd.ha.runner import cgroups, patience, unit_group
+from totemd.ha.runner.activation.stopping import Stopper
+from totemd.ha.runner.guests.qemu.attendant import LEAVE_S
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.systemd import Systemd, _path
 from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, SELF_TIMED_MAX_S, UnitGroup
+from totemd.ownership.states import State
 
 NAMES = ("a.service", "b.service")
 LIMIT_S = 120.0
@@ -125,8 +132,8 @@ def test_a_unit_that_leaves_the_scope_is_neither_awaited_nor_touched(action, job
 
 @pytest.mark.parametrize(
     ("timeout_us", "later_timeout_us", "limit_s"),
-    [(0, 0, LIMIT_S), (1, 0, LIMIT_S), (1, 1, SELF_TIMED_MAX_S)],
-    ids=["no timeout", "a reload removes the timeout", "the unit extends its timeout"],
+    [(0, 0, LIMIT_S), (1, 0, LIMIT_S), (1, 1, SELF_TIMED_MAX_S), (1, 10**11, 10**5 + SELF_TIMED_MAX_S)],
+    ids=["no timeout", "a reload removes the timeout", "the unit extends its timeout", "a timeout of days"],
 )
 def test_a_stop_that_systemd_never_ends_is_ended_by_a_kill(timeout_us, later_timeout_us, limit_s):
     name = NAMES[0]
@@ -134,6 +141,42 @@ def test_a_stop_that_systemd_never_ends_is_ended_by_a_kill(timeout_us, later_tim
     took_s, _, kills = play("stop", {name: 5 * SELF_TIMED_MAX_S}, 10.0, *scopes)
     assert limit_s <= took_s <= limit_s + 50 * RECHECK_S + KILL_WAIT_S
     assert kills == [(name, took_s)]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(("target", "limit_s"), [(2, HOURS_S), (0, len(NAMES) * LEAVE_S)], ids=["migration", "save"])
+async def test_guests_get_all_of_their_time_to_leave(target, limit_s, monkeypatch, nursery, autojump_clock):
+    monkeypatch.setattr(patience, "clock", trio.current_time)
+    systemd = TimedSystemd(nursery, {}, "active")
+    group = UnitGroup(systemd)
+    group.follow(scope_of(NAMES))
+
+    async def refuse_at_last(*_):
+        await trio.sleep(limit_s)
+        assert trio.current_time() < group.patience.ends_by, "the core would have killed the guests"
+        return "it took too long"
+
+    guests = SimpleNamespace(units=NAMES, migration_limit_s=HOURS_S, migrate=refuse_at_last, leave=refuse_at_last)
+    presence = SimpleNamespace(group=group, addresses=None, is_killed=False)
+    stopper = Stopper(presence, systemd, None, pytest.fail, pytest.fail)
+    stopper.purpose = Purpose.MOVE
+    stopper.may_refuse = True
+    stopper.target = target
+    state, _ = await stopper.run(Definition(Resources(NAMES)), guests, {})
+    assert state is State.HALTED
+
+
+def test_a_start_may_use_the_timeouts_of_all_its_units():
+    units = (
+        make_unit("a.service", TimeoutStartUSec=10**12, TimeoutStopUSec=1),
+        make_unit("b.service", TimeoutStartUSec=2**64 - 1),
+        make_unit("c.mount", TimeoutUSec=5 * 10**6),
+    )
+    scope = Scope()
+    scope.members = {unit.name: Member(unit, "") for unit in units}
+    group = UnitGroup(Systemd(lambda: None, lambda _: None))
+    group.follow(scope)
+    assert group.start_timeouts_s == 10**6 + 5
 
 
 def test_a_short_step_does_not_shorten_the_deadline_but_a_new_stop_does(monkeypatch):

@@ -81,7 +81,7 @@ class FakeWorkload:
     abandoned = False
     exposure = Exposure()
     transfer = Transfer()
-    overdue_s = 0.0
+    overdue_s = start_timeouts_s = 0.0
     is_migrating = False
 
     def __init__(self, faults, definition, publish_log):

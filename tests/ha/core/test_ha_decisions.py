@@ -58,6 +58,7 @@ class Workload:
     condition = State.STOPPED
     deadline = inf
     stop_ends_by = 1e9
+    start_timeouts_s = 0
     token = overdue_s = 0
 
     def __init__(self, node, name):

@@ -12,6 +12,8 @@ from totemd.ha.core.lifecycle.waits import CATCH_UP_S, LOOK_S, START_MAX_S, Awai
 from totemd.ha.core.local.starts import START_SLOT_S, STARTS_MAX, StartQueue
 from totemd.ha.core.model.definitions import Resources, Supervision
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ownership.rules import Terms, reservation
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -88,10 +90,11 @@ def test_a_stop_that_goes_on_is_not_killed_even_if_the_runner_has_stood_still(pa
     assert wait_of(node) is None
 
 
-@pytest.mark.parametrize(("state", "extra_s"), [(State.STARTING, 700), (State.PAUSED, 700 + 900)])
+@pytest.mark.parametrize(("state", "extra_s"), [(State.STARTING, 5000 + 700), (State.PAUSED, 5000 + 700 + 900)])
 @pytest.mark.parametrize("maintenance", [False, True])
 def test_a_start_or_pause_that_lasts_a_day_is_a_failure(state, extra_s, maintenance):
     cluster, owner = running(supervision=SETTINGS)
+    owner.start_timeouts_s = 5000
     assert wait_of(owner) is None
     if state is State.STARTING:
         owner.start = lambda _token: setattr(owner, "condition", State.STARTING)
@@ -127,8 +130,25 @@ def test_an_owner_whose_host_does_not_look_says_unknown_and_keeps_the_service():
     assert cluster.run() == [1]
 
 
-def test_the_wait_for_the_other_nodes():
-    cluster, owner = running()
+@pytest.mark.parametrize("keeper", [1, 2])
+@pytest.mark.parametrize("acknowledged", [(), ("unobserved:1", "unobserved:2")])
+def test_no_node_starts_a_service_while_another_one_keeps_its_unit(keeper, acknowledged):
+    """OWN-38. An acknowledgement may stem from an earlier doubt, and this copy is known."""
+    units = UnitGroup(Systemd(lambda: None, lambda _: None))
+    units.scope.awaited["b.service"] = "former"
+    cluster, _ = running(acknowledged=acknowledged)
+    cluster.nodes[keeper].probed = units.suspicion()
+    cluster.change(resources=Resources(("b.service",)), revision=2)
+    assert cluster.run(5 * SILENT_RUNNER_WAIT_S, 60) == []
+    assert (cluster.placement.sightings.strays, cluster.placement.sightings.unobserved) == ([keeper], [])
+    units.scope.awaited.clear()
+    cluster.nodes[keeper].probed = units.suspicion()
+    assert cluster.run() == [1]
+
+
+@pytest.mark.parametrize("revision", [0, 1])
+def test_the_wait_for_the_other_nodes(revision):
+    cluster, owner = running(revision=revision)
     cluster.nodes[3].store_hangs = True
     cluster.change(resources=Resources(("b.service",)), revision=2)
     cluster.run()

@@ -92,6 +92,10 @@ class Workload(Protocol):
         """For each resource agent, by name, the version of its file at its last start on this host; 0 if none."""
 
     @property
+    def start_timeouts_s(self) -> float:
+        """The sum of the start timeouts of those units that have one."""
+
+    @property
     def stop_ends_by(self) -> float:
         """While STOPPING, when the stop will have ended or reached its next step. It moves without a notice."""
 

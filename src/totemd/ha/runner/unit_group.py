@@ -14,8 +14,10 @@ from totemd.ha.core.model.observation import (
     combine,
     maybe_present,
     present,
+    unable,
 )
 from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.model.warning_kinds import KEPT_UNIT
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
@@ -33,7 +35,7 @@ from totemd.record import replace
 KILL_WAIT_S: Final = 3.0
 """How long killed processes may take to end. After that, the stop has failed."""
 SELF_TIMED_MAX_S: Final = 86400.0
-"""The limit of a step of a stop that systemd times. A unit can extend its timeout again and again."""
+"""By how much a step of a stop that systemd times may outlast its timeout. A unit can extend that again and again."""
 RECHECK_S: Final = 1.0
 _EXIT_POLL_S: Final = 0.05
 _AT_ONCE: Final = "ignore-dependencies"
@@ -168,6 +170,11 @@ class UnitGroup:
         return [name for name in self.states if self.scope.members[name].role >= Role.NEEDED]
 
     @property
+    def start_timeouts_s(self) -> float:
+        """The sum of the members' own limits for a start. A member that has none adds nothing."""
+        return sum(member.unit.start_timeout_s for member in self.scope.members.values())
+
+    @property
     def starts(self) -> int:
         """A number that changes when a watched unit has restarted."""
         return sum(self.states[name].starts for name in self._watched())
@@ -244,7 +251,7 @@ class UnitGroup:
             # The unit may have failed or never have run, and later units may have to wait for its payload.
             # An agent has its own timeout.
             states = {unit.name: self.states[unit.name]}
-            with trio.move_on_after(limit_s if unit.is_device else SELF_TIMED_MAX_S):
+            with trio.move_on_after(limit_s if unit.is_device else unit.stop_timeout_s + SELF_TIMED_MAX_S):
                 await self._wait_until(lambda: not self.payloads.clean_up(states))
         self.patience.allow(guest_limit_s)
         await self.supervised.stop(unit.name, guest_limit_s)
@@ -288,8 +295,10 @@ class UnitGroup:
             if not state.has_job:
                 return True
             # A reload can take the timeout away.
-            times_itself = self.scope.members[unit.name].unit.has_stop_timeout and state.active == "deactivating"
-            return clock() >= began + (SELF_TIMED_MAX_S if times_itself else limit_s)
+            timeout_s = self.scope.members[unit.name].unit.stop_timeout_s
+            if timeout_s and state.active == "deactivating":
+                return clock() >= began + timeout_s + SELF_TIMED_MAX_S
+            return clock() >= began + limit_s
 
         while True:
             self.patience.allow()
@@ -349,8 +358,11 @@ class UnitGroup:
 
     def suspicion(self) -> Observation:
         """Return why a stopped service may be active here all the same."""
-        awaited = (f"{name} has yet to stop as a part of service {other}" for name, other in self.scope.awaited.items())
-        return combine(self.supervised.suspicion(), *map(maybe_present, awaited))
+        seen = self.supervised.suspicion()
+        for name, other in self.scope.awaited.items():
+            evidence = f"{name} has yet to stop as a part of service {other}"
+            seen = combine(maybe_present(evidence), unable(evidence, KEPT_UNIT), seen)
+        return seen
 
     async def _observe_units(self, kept: Collection[str]) -> Observation:
         unkillable = self.needing_stop_command()

@@ -11,7 +11,7 @@ PROBE: Final = "totemdprobe"
 """systemd cannot load a template, so this instance stands in for it."""
 INSTALLED: Final = ("/usr/", "/bin/", "/sbin/", "/opt/")
 
-_NO_TIMEOUT: Final = (0, 2**64 - 1)
+_INFINITY_US: Final = 2**64 - 1
 _MANAGEABLE: Final = (".service", ".mount", ".automount", ".socket", ".timer", ".path", ".target")
 _PATH_TESTS: Final = ("PathExists", "PathIsDirectory", "FileNotEmpty", "FileIsExecutable")
 _OWN_VIEW: Final = ("RootDirectory", "RootImage", "BindPaths", "BindReadOnlyPaths")
@@ -53,6 +53,12 @@ def _programs(properties: Mapping[str, Any]) -> list[str]:
 
 def _commands(properties: Mapping[str, Any], *keys: str) -> tuple[tuple[str, ...], ...]:
     return tuple((path, *words[1:]) for key in keys for path, words, *_ in properties.get(key, ()))
+
+
+def _timeout_s(properties: Mapping[str, Any], key: str) -> float:
+    """Return a service's timeout, or the only one of a mount or socket; 0 if the unit has none."""
+    timeout_us: int = properties.get(key, properties.get("TimeoutUSec", 0))
+    return 0.0 if timeout_us == _INFINITY_US else timeout_us / 1e6
 
 
 def _mounts_disk(properties: Mapping[str, Any]) -> bool:
@@ -110,7 +116,8 @@ class Unit:
         self.source: str = properties.get("What", ":".join(instance_of(self.name) or ()))
         self.remains = bool(properties.get("RemainAfterExit"))
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
-        self.has_stop_timeout = properties.get("TimeoutStopUSec", properties.get("TimeoutUSec")) not in _NO_TIMEOUT
+        self.start_timeout_s = _timeout_s(properties, "TimeoutStartUSec")
+        self.stop_timeout_s = _timeout_s(properties, "TimeoutStopUSec")
         self.kill_mode: str = properties.get("KillMode", "")
         self.starts = _commands(properties, "ExecStart")
         self.helpers = _commands(properties, "ExecStartPre", "ExecStartPost")

@@ -108,6 +108,10 @@ class SystemdWorkload:
         return self._overseer.abandoned
 
     @property
+    def start_timeouts_s(self) -> float:
+        return self._parts.units.start_timeouts_s
+
+    @property
     def stop_ends_by(self) -> float:
         return self._parts.units.patience.ends_by
 

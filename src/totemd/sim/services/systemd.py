@@ -167,6 +167,7 @@ class SimulatedWorkload:
     lacks_mount = False
     started_versions = ()
     overdue_s = 0.0
+    start_timeouts_s = 0.0
     stop_ends_by = 0.0
     transfer = Transfer()
     purpose: Purpose | None = None

@@ -81,7 +81,7 @@ class Operation:
         if context.state is State.FAILED:
             return self._fail(workload.detail, abandoned=workload.abandoned)
         if context.state in (State.STARTING, State.PAUSED) and context.timer.reached(waits.for_start(context).until):
-            return self._fail(f"its start has not ended within a day: {workload.detail}")
+            return self._fail(f"its start has outlasted its limits by a day: {workload.detail}")
         is_to_run = context.state not in (State.STOPPING, State.BLOCKED) and not context.awaits_others
         if situation.watchdog_error and is_to_run and not promises.is_watchdog_ready(context, situation):
             return self._fail(situation.watchdog_error)

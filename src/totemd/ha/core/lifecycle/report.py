@@ -7,15 +7,20 @@ from totemd.ha.core.model.conditions import Condition, Effect, bar_among
 from totemd.ha.core.model.entries import with_findings
 from totemd.ha.core.model.observation import Ability, Observation, combine, unlikely
 from totemd.ha.core.model.reports import Fitness
-from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, UNOBSERVED
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, KEPT_UNIT, UNOBSERVED
 from totemd.ha.core.placing.risks import is_lifted_by_fencing
 from totemd.ownership.states import State
+
+
+def _awaits_unit(context: Context) -> bool:
+    """Return whether an ending service keeps one of its units here (OWN-38). No acknowledgement can undo that."""
+    return any(one.kind == KEPT_UNIT for one in context.workload.observation.conditions)
 
 
 def _doubt(context: Context) -> Condition | None:
     """Return a warning if this host may have a copy, although the runner has neither started nor seen one."""
     seen = context.workload.observation
-    if not (context.is_stopped and seen.suggests_copy):
+    if not (context.is_stopped and seen.suggests_copy) or _awaits_unit(context):
         return None
     return Condition(UNOBSERVED, str(context.nodeid), f"a copy cannot be ruled out, because {seen.evidence}")
 
@@ -25,11 +30,15 @@ def _is_unobserved(context: Context) -> bool:
     return doubt is not None and doubt.id not in context.definition.acknowledged
 
 
+def _may_have_copy(context: Context) -> bool:
+    return _is_unobserved(context) or _awaits_unit(context)
+
+
 def may_give_up(context: Context) -> bool:
     """Return whether the service is absent here, or other nodes know that it may not be (OWN-33)."""
     placement = context.placement
     is_known = context.nodeid in placement.sightings.unobserved or context.nodeid in placement.sightings.strays
-    return is_known or not _is_unobserved(context)
+    return is_known or not _may_have_copy(context)
 
 
 def _own_bar(context: Context) -> Condition | None:
@@ -56,8 +65,8 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
     is_accounted_for = context.is_stopped or context.is_owner
     # Others wait for a missing report, so a slower check on the preferred node does not cost it the service.
     is_pending = context.followed.is_pending or workload.observation.is_pending
-    is_unobserved = _is_unobserved(context)
-    if is_pending and is_accounted_for and not is_unobserved:
+    may_have_copy = _may_have_copy(context)
+    if is_pending and is_accounted_for and not may_have_copy:
         return None
 
     power_fenced = context.nodeid in context.placement.fenceable and promises.risks(context).needs_power_off
@@ -69,14 +78,14 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
     entry = Fitness(
         context.name,
         context.definition.revision,
-        stray=is_unobserved or not (is_accounted_for or context.ownership.may_inherit(now)),
+        stray=may_have_copy or not (is_accounted_for or context.ownership.may_inherit(now)),
         failures=len(context.incidents.failures),
         last_failure=context.incidents.last_cause,
         units=workload.units,
         exposure=workload.exposure,
         check_fails=bool(context.followed.failure) and bar is not None and bar.kind == FOLLOWED_CHECK,
         power_fenced=power_fenced,
-        unobserved=is_unobserved,
+        unobserved=_is_unobserved(context),
         has_receiver=workload.transfer.has_receiver,
     )
     return with_findings(entry, seen, conditions, context.definition.acknowledged)

@@ -11,7 +11,7 @@ from totemd.record import record
 LOOK_S: Final = 60.0
 """How long an owner says "starting" while its host has yet to look at changed units or addresses."""
 START_MAX_S: Final = 86400.0
-"""How long units may take to start, beyond the startup time. A recovery needs hours, and may have no timeout."""
+"""How long a start may outlast the limits that the user has set. A recovery needs hours, and may have no timeout."""
 CATCH_UP_S: Final = 2.0
 """How long a host gets to move a stop's deadline that has passed. The whole process may have stood still."""
 
@@ -57,7 +57,7 @@ def for_start(context: Context) -> Wait:
     """Return the last limit of a start or a pause. The host's own limits are usually much shorter."""
     assert context.state in (State.STARTING, State.PAUSED)
     settings = context.definition.supervision
-    limit_s = START_MAX_S + settings.startup_s
+    limit_s = context.workload.start_timeouts_s + settings.startup_s + START_MAX_S
     if context.state is State.PAUSED:
         limit_s += settings.restart_wait_s
     return Wait(Awaited.START, context.copy.entered_at + limit_s)
