@@ -55,7 +55,7 @@ def test_each_fault_raises_one_alert_and_only_a_ready_witness_is_a_reserve(witne
     assert all(is_local(each.keys) == (each.what.check == "witness") for each in raised)
     assert any(each.outcome is Outcome.FAILED for each in results) == bool(alerts)
     is_ready = witness.state == "ready"
-    assert bool(quorum_margin(state.status)) == is_ready
+    assert bool(quorum_margin(state.status, state.voters)) == is_ready
     assert any("after losing 1 of them" in finding.sentence for finding in check_health(state)) == is_ready
     assert f"\ntotemd_witness_ready {is_ready:.1f}\n" in metrics_text(state, ()).decode()
 
@@ -105,6 +105,7 @@ def test_either_nodes_trouble_with_the_witness_shows_here(mine, peers, code, nod
     cause, consequence = diagnose(state, results)
     assert (cause.code, cause.nodes, consequence.code) == (f"witness.{code}", (nodeid,), "quorum_margin")
     assert consequence.caused_by == cause
+    assert quorum_margin(state.status, state.voters) == 0
     assert READY.address in cause.sentence
     assert cause.advice(None).command in cause.remedy
     assert len(problems(state.status, state.nodes, [cause], ())) == (nodeid == 1)

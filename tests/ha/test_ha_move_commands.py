@@ -20,9 +20,10 @@ from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
 from totemd.ha.core.model.reports import Caveat, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
+from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import View
 from totemd.ownership.migration import Ending, Manner, Migration, Phase, Progress
-from totemd.ownership.rules import Contender, OwnerRecord
+from totemd.ownership.rules import FROZEN, Contender, OwnerRecord, Terms
 from totemd.record import replace
 from worlds.many_services import daemon_replies, service_files
 
@@ -58,7 +59,8 @@ class Files(Access):
         replies = daemon_replies(2)
         ring = decode_status(replies["status"])
         nodes = [decode_reply(Node, node) for node in replies["nodes"]["nodes"]]
-        view = View(Snapshot(self.contents), ring, nodes, ring.service_runners, "")
+        replicas = [Replica(1, True), Replica(2, True)]
+        view = View(Snapshot(self.contents), ring, nodes, ring.service_runners, "", replicas)
         view.version = SimpleNamespace(refusal=lambda feature: self.refusal)
         return view
 
@@ -104,6 +106,18 @@ def test_a_dry_run_says_how_and_why_and_live_refuses_a_fallback(admin, files, so
             with pytest.raises(Refused, match=f"cannot move live, because {reason}"):
                 operation(subject, manner=Manner.LIVE)
     assert files.contents == before
+
+
+@pytest.mark.parametrize("holdup", ["none", "copy", "maintenance has just ended"])
+def test_a_drain_is_refused_for_a_service_without_another_node_whatever_holds_it_for_now(admin, files, holdup):
+    files.edit(Definition, DEFINITION, allow=(1,))
+    if holdup == "copy":
+        files.reports(2, stray=True)
+    elif holdup != "none":
+        files.edit(OwnerRecord, f"{OWNERS}/{NAME}", terms=Terms(mode=FROZEN))
+    with pytest.raises(Refused) as refusal:
+        admin.drain(1)
+    assert (refusal.value.code, POLICY in files.contents) == ("invalid", False)
 
 
 def test_live_is_refused_below_its_cluster_version(admin, files):

@@ -29,7 +29,7 @@ from totemd.ha.core.power.switching import why_no_switch
 from totemd.ha.forecast.cluster import Cluster
 from totemd.ha.forecast.memory import overcommitted_now, shortage_in
 from totemd.ha.forecast.prediction import forecast, obstacle_without
-from totemd.ha.forecast.results import Event, Forecast, MemoryShortage, Obstacle, Overcommitment, ServiceForecast
+from totemd.ha.forecast.results import Event, Fate, Forecast, MemoryShortage, Obstacle, Overcommitment, ServiceForecast
 from totemd.ha.forecast.takeover import ESCAPING, RETURNING, UNFENCED_CAUSE, why_not_freed
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.logs import decode_log, log_path
@@ -285,8 +285,14 @@ class View(Cluster):
     def _memory_shortages(self) -> tuple[MemoryShortage, ...]:
         placements = self.placements.values()
         hosts = {placement.standing.host for placement in placements if placement.memory_mib}
-        shortages = (shortage_in(self.forecast(nodeid)) for nodeid in sorted(hosts - {0}))
-        return tuple(filter(None, shortages))
+        return tuple(filter(None, map(self._shortage_without, sorted(hosts - {0}))))
+
+    def _shortage_without(self, nodeid: NodeId) -> MemoryShortage | None:
+        failure = self.forecast(nodeid)
+        if not any(row.outcome is Fate.DOWN and row.source == nodeid for row in failure.services):
+            return shortage_in(failure)
+        # Once an administrator has let the others take over, the services go where a drain would put them.
+        return shortage_in(self.forecast(nodeid, Event.DRAIN))
 
     def fence_devices(self) -> tuple[DeviceStatus, ...]:
         """Return the state of all fence devices."""

@@ -10,6 +10,7 @@ from totemd.diagnosis.health.model import StoreStatus
 from totemd.diagnosis.health.registry import headlines
 from totemd.diagnosis.names import names_of
 from totemd.diagnosis.witness import spare_votes
+from totemd.ha.forecast.voters import Voters
 from totemd.presentation import render
 from totemd.presentation.findings import Explanation, explanations
 from totemd.presentation.status import LOSS_PERCENT, figures
@@ -55,10 +56,13 @@ def problem_cards(seen: ClusterSnapshot, service: str = "") -> list[Card]:
     return cards
 
 
-def quorum_margin(status: Status) -> int | None:
+def quorum_margin(status: Status, voters: Voters | None = None) -> int | None:
     """Return how many nodes may fail before quorum is lost; None without quorum or a quorum provider."""
     if status.provider is None or not status.quorate:
         return None
+    # This node's status alone does not show whether the other one could get the witness's vote.
+    if voters is not None and not all(voters.quorum_without([member.nodeid]).kept for member in status.members):
+        return 0
     return may_fail((member.votes for member in status.members), spare_votes(status))
 
 

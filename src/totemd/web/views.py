@@ -90,7 +90,7 @@ class Views:
             "cards": problem_cards(seen),
             "checks": check_reports(grouped(seen.results)),
             "gauges": _gauges(seen),
-            "margin": quorum_margin(status),
+            "margin": quorum_margin(status, seen.measured.voters if seen.measured else None),
             "charts": draw_charts(self._source.samples.latest(), time.monotonic()),
             "names": names,
             "picture": draw(seen.nodes, names),

@@ -239,6 +239,29 @@ def test_what_is_foreseen_happens_and_nothing_else(seed, event):
         assert is_ready == (not service.no_takeover), name
 
 
+def test_an_owner_that_cannot_read_the_files_follows_neither_a_drain_nor_a_failback():
+    site = Site(0, 0, 0)
+    site.add("a", prefer=(1,))
+    site.add("b", prefer=(3,), allow=(1, 3))
+    site.add("c", prefer=(1,), allow=(1, 2), apart_from=("b",))
+    site.drain(2)
+    site.settle()
+    site.drain()
+    site.nodes[1].has_store = False
+    before = site.come_to_rest()
+    view = site.view()
+    assert {row.name: row.outcome for row in view.forecast(1, Event.DRAIN).services} == dict.fromkeys("ac", Fate.STAYS)
+    assert [row.name for row in view.forecast(3).services] == ["b"]
+    site.drain(1)
+    assert site.come_to_rest() == before
+
+
+def test_nothing_is_foreseen_to_move_for_a_drain_that_cannot_be_written():
+    view = large_view(3, 3)
+    view = View(view.snapshot, view.ring, view.nodes, view.present, "no majority", [Replica(1, True)])
+    assert [row.outcome for row in view.forecast(1, Event.DRAIN).services] == [Fate.STAYS]
+
+
 def gathered(draw):
     """Return a site on which drains have gathered the services, and have ended."""
     site = drawn_services(draw)
@@ -269,18 +292,44 @@ def spread(site):
 @pytest.mark.parametrize("seed", [*range(4), *slow(*range(4, 80))])
 def test_a_rebalance_improves_the_placement_and_then_nothing_moves(seed):
     site = gathered(Random(seed))
+    for _ in range(5):
+        if not rebalance_has_freed_memory(site):
+            break
+    after = site.where()
+    assert site.come_to_rest() == after
+    assert spread(site) == {}
+
+
+def rebalance_has_freed_memory(site):
     before = site.where()
     misfit_before = misfit(site)
     view = site.view()
     moves = spread(site)
+    memory_mib = {name: definition.memory_mib for name, definition in site.snapshot.definitions.items()}
     for name, nodeid in moves.items():
         assert view.service(name).nodes[nodeid - 1].ready
+        # All moves begin together, and one that leaves may take longer than one that comes.
+        peak_mib = sum(memory_mib[other] for other in before if nodeid in (before[other], moves.get(other)))
+        capacity_mib = site.nodes[nodeid].memory_mib
+        assert peak_mib <= capacity_mib or not (capacity_mib and memory_mib[name])
         site.move(name, nodeid)
     assert site.settle() == before | moves
     assert misfit(site) < misfit_before or not moves
-    assert site.missing_mib().keys().isdisjoint(moves.values())
-    assert site.come_to_rest() == before | moves
-    assert spread(site) == {}
+    return any(memory_mib[name] for name in moves)
+
+
+def test_a_rebalance_does_not_count_on_memory_that_is_yet_to_be_freed():
+    site = Site(8, 8, 8)
+    site.add("a", memory_mib=5, prefer=(1,))
+    site.add("b", memory_mib=5, prefer=(2,))
+    site.settle()
+    site.edit("a", prefer=(2,))
+    site.edit("b", prefer=(3,))
+    site.settle()
+    assert spread(site) == {"b": 3}
+    site.move("b", 3)
+    site.settle()
+    assert spread(site) == {"a": 2}
 
 
 @pytest.mark.parametrize("seed", [*range(4), *slow(*range(4, 80))])
@@ -303,6 +352,16 @@ def test_memory_that_is_free_in_pieces_or_on_a_drained_node_does_not_cover_a_los
     assert site.view().overview().memory_shortages == ()
     site.drain(4)
     assert site.view().overview().memory_shortages == (MemoryShortage(1, ("a",), 1),)
+
+
+def test_a_lack_of_memory_is_also_foreseen_where_the_takeover_is_left_to_an_administrator():
+    site = Site(8, 8)
+    site.add("a", memory_mib=5, prefer=(1,), fencing=Fencing.POWER.value)
+    site.add("b", memory_mib=5, allow=(2,))
+    site.settle()
+    view = site.view()
+    assert view.service("a").lack == "safety"
+    assert view.overview().memory_shortages == (MemoryShortage(1, ("a",), 2),)
 
 
 def large_view(nodes, services, owners=None, **settings):

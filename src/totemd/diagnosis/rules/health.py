@@ -290,7 +290,10 @@ RULES: Final = {
         "", "run `{command}`, which moves {service} to {to:node}", "totemctl service move {service} {to}"
     ),
     "step.rebalance": Rule(
-        "", "run `{command}`, which moves {what} off that node", "totemctl service rebalance", "rebalance_services"
+        "",
+        "run `{command}`, which moves {what} off that node, and may move others",
+        "totemctl service rebalance",
+        "rebalance_services",
     ),
     "step.add_memory": Rule(
         "",

@@ -611,11 +611,12 @@ def _destinations_of_drain(view: View, forecast: Forecast) -> dict[str, Destinat
         check_not_frozen(view, name)
         if changeable(view, name).started:
             check_movable(view, name)
-        row = rows.get(name)
-        if row is not None and row.outcome is Fate.DOWN and row.lack == "node":
-            raise nowhere_to_go(view, name)
+            # The drain outlasts whatever keeps a service on the node for now.
+            if set(view.placement(name).eligibility.candidates) <= {forecast.nodeid, *view.absent_stores}:
+                raise nowhere_to_go(view, name)
         if view.placement(name).standing.runs:
             check_startable(view, name)
+        row = rows.get(name)
         if row is not None and row.nodeid is not None:
             destinations[name] = Destination(row.nodeid, row.fits)
     return destinations

@@ -12,7 +12,7 @@ from totemd.ha.forecast import takeover
 from totemd.ha.forecast.cluster import Cluster
 from totemd.ha.forecast.memory import overcommitments
 from totemd.ha.forecast.order import stranded
-from totemd.ha.forecast.results import Event, Fate, Forecast, Obstacle, ServiceForecast
+from totemd.ha.forecast.results import Event, Fate, FilesForecast, Forecast, Obstacle, ServiceForecast
 from totemd.ids import NodeId
 
 NO_NODE: Final = Obstacle("node", "no other node can run the service")
@@ -26,7 +26,7 @@ def forecast(cluster: Cluster, nodeid: NodeId, event: Event) -> Forecast:
     lost = [nodeid] if event is Event.FAILURE else []
     quorum = cluster.voters.quorum_without(lost)
     files = cluster.voters.files_without(lost)
-    future = _Future(cluster, nodeid, event)
+    future = _Future(cluster, nodeid, event, files)
     future.place_leaving()
     if cluster.ring.quorate and not quorum.kept:
         future.stop_others()
@@ -72,10 +72,11 @@ def _placements_after(cluster: Cluster, nodeid: NodeId, event: Event) -> dict[st
 class _Future:
     """The cluster after the event. The methods are the steps of `forecast`, in that order."""
 
-    def __init__(self, cluster: Cluster, nodeid: NodeId, event: Event) -> None:
+    def __init__(self, cluster: Cluster, nodeid: NodeId, event: Event, files: FilesForecast) -> None:
         self._cluster = cluster
         self._nodeid = nodeid
         self._event = event
+        self._files = files
         self._placements = _placements_after(cluster, nodeid, event)
         self._owned = [name for name in cluster.involving(nodeid) if self._source(name) == nodeid]
         self._is_off = False
@@ -142,6 +143,10 @@ class _Future:
         placement = self._placements[name]
         if cluster.in_maintenance(name):
             return takeover.MAINTENANCE
+        if not self._files.writable:
+            return self._files.text
+        if self._nodeid in cluster.absent_stores:
+            return "its node cannot learn of the drain while its replica of the shared files is offline"
         if placement.standing.is_held and not placement.standing.can_stop:
             return "the service cannot be stopped"
         return cluster.why_held_back(name, placement)
@@ -206,7 +211,8 @@ class _Future:
         for name, (better, _) in self.layout.moves(others).items():
             placement = self._placements[name]
             is_new = better != self._cluster.placements[name].chosen or self._is_held_back_by_node(name)
-            if is_new and placement.standing.runs and self._could_start(placement):
+            would_leave = placement.standing.runs and placement.standing.host not in self._cluster.absent_stores
+            if is_new and would_leave and self._could_start(placement):
                 self._count_on(name, better)
                 self._decide(name, Fate.MOVES)
 

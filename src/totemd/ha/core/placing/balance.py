@@ -1,10 +1,11 @@
 """Finds the moves that spread running services again, after drains and failures have gathered them.
 
 Each move improves one of these, and worsens none before it: the memory that nodes lack, the pairs of services that
-should be apart, the preferred nodes, and the number of services on each node. So the search ends, and it finds
-nothing to do in its own result.
+should be apart, the preferred nodes, and the number of services on each node. So the search ends. It finds nothing
+to do in its own result, except with the memory that its moves have freed.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 
 from totemd.ha.core.placing.layout import Destination, Layout
@@ -69,6 +70,8 @@ class _Search:
         movable.sort(key=lambda name: (_disruption(placements[name]), name))
         self._options = {name: _sound_nodes(placements[name], silent) for name in movable}
         """The nodes for each service that may move, with the least disruptive service first."""
+        self._peak_mib = Counter(self._layout.used_mib)
+        """The most that each node may have to hold. All moves begin together, and one may take minutes to leave."""
 
     def moves(self) -> dict[str, Destination]:
         moved = (name for name in self._options if self._layout.nodes[name] != self._placements[name].standing.host)
@@ -76,8 +79,13 @@ class _Search:
 
     def _move(self, name: str, nodeid: NodeId) -> None:
         assert not self._layout.missing_mib(name, nodeid), "no move causes a shortage"
-        self._layout.take([name])
+        placement = self._placements[name]
+        source = self._layout.take([name])[name]
         self._layout.put({name: nodeid})
+        if source != placement.standing.host:
+            self._peak_mib[source] -= placement.memory_mib
+        if nodeid != placement.standing.host:
+            self._peak_mib[nodeid] += placement.memory_mib
 
     def _by_node(self) -> dict[NodeId, list[str]]:
         by_node: dict[NodeId, list[str]] = {}
@@ -94,7 +102,7 @@ class _Search:
         layout = self._layout
         placement = self._placements[name]
         others = [nodeid for nodeid in self._options[name] if nodeid != layout.nodes[name]]
-        roomy = placement.with_room(others, layout.used_mib)
+        roomy = placement.with_room(others, self._peak_mib)
         if not roomy:
             return 0
         return layout.least_loaded(layout.best(name, roomy, first=0))
