@@ -246,15 +246,40 @@ async def test_a_disk_without_statistics_is_a_warning_unless_another_device_coun
     assert not host.warnings
 
 
-@pytest.mark.parametrize("completes", [False, True])
+@pytest.mark.parametrize("sign", ["in flight", "path check"])
 @pytest.mark.trio
-async def test_a_scsi_disk_is_watched_without_statistics(host, autojump_clock, completes):
-    host.write("block/vdc/queue/iostats", "0\n")
-    host.write("block/vdc/device/device_busy", "2\n")
-    for second in range(20):
-        host.write("block/vdc/device/iodone_cnt", f"{0xA0 + second * completes:#x}\n")
+async def test_a_disk_that_counts_no_completions_never_looks_stalled(host, autojump_clock, sign):
+    for disk in ("vdb", "vdc"):
+        host.write(f"block/{disk}/queue/iostats", "0\n")
+        host.write(f"block/{disk}/mq/0/cpu_list", "0\n")
+        if sign == "in flight":
+            host.disk(disk, 4)
+        else:
+            host.write(f"block/{disk}/device/device_busy", "1\n")
+            host.write(f"block/{disk}/device/iodone_cnt", "0xa0\n")
+    await trio.sleep(35)
+    assert not host.watching.failure
+    assert list(host.warnings) == ["unwatched:vdc"]
+
+
+@pytest.mark.parametrize("device", ["drbd0", "dm-0"])
+@pytest.mark.trio
+async def test_a_device_above_shows_the_stall_of_a_disk_without_statistics(host, autojump_clock, device):
+    host.write("block/vdb/queue/iostats", "0\n")
+    host.write("block/vdb/device/device_busy", "1\n")
+    if device == "drbd0":
+        host.drbd(IN_SYNC, lo=1)
+    else:
+        # Older kernels count for a stacked device whatever its flag says.
+        host.write("block/dm-0/queue/iostats", "0\n")
+        (host.root / "block/dm-0/slaves/drbd0").rename(host.root / "block/dm-0/slaves/vdb")
+        host.disk("dm-0", 1)
+    for second in range(35):
+        # SCSI counts a command that times out as done.
+        host.write("block/vdb/device/iodone_cnt", f"{second // 10:#x}\n")
         await trio.sleep(1)
-    assert list(host.warnings) == ([] if completes else ["stalled-disk:vdc"])
+    assert {"drbd0": "stalled-disk:r0", "dm-0": "stalled-disk:dm-0"}[device] in host.warnings
+    assert bool(host.watching.failure) == (device == "drbd0")
 
 
 @pytest.mark.parametrize(("first_path", "held_up_at"), [("/san", 17), ("/", None)])

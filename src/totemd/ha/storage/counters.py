@@ -50,13 +50,14 @@ def _device(name: str, is_suspect: bool) -> Device:
         return Device(has_requests=True, progress=progress)
     if (path / "partition").exists():
         disk = path.resolve().parent
-        return Device(stat[_IN_FLIGHT] > 0, progress, below=(disk.name,), is_counted=_keeps_statistics(disk))
+        if not _keeps_statistics(disk):
+            return _without_statistics(disk, stat, progress, (disk.name,))
+        return Device(stat[_IN_FLIGHT] > 0, progress, below=(disk.name,))
     below = tuple(sorted(lower.name for lower in (path / "slaves").iterdir()))
     if name.startswith("drbd") and (device := _mirrored(name.removeprefix("drbd"), stat, below)):
         return device
     if not _keeps_statistics(path):
-        # Older kernels count the requests of a stacked device whatever its flag says.
-        return _scsi_disk(name, is_suspect) or Device(stat[_IN_FLIGHT] > 0, progress, below, is_counted=False)
+        return _without_statistics(path, stat, progress, below)
     # Only at the lowest level: further up, a write may be waiting for its turn in a busy scheduler.
     if stat[_IN_FLIGHT] and not below and _has_writes_in_flight(path):
         progress -= stat[_READ_MS]
@@ -70,14 +71,10 @@ def _keeps_statistics(device: Path) -> bool:
     return True
 
 
-def _scsi_disk(name: str, is_suspect: bool) -> Device | None:
-    """Read the counters of the SCSI layer, which cannot be turned off."""
-    try:
-        commands = int((BLOCK / name / "device/device_busy").read_bytes())
-        completed = int((BLOCK / name / "device/iodone_cnt").read_bytes(), 16)
-    except FileNotFoundError:
-        return None
-    return Device(commands > 0 or (is_suspect and _has_uncounted_requests(name)), completed)
+def _without_statistics(disk: Path, stat: list[int], progress: int, below: tuple[str, ...]) -> Device:
+    """Older kernels count whatever the flag says. But of a device with a queue, they count no completions."""
+    has_requests = stat[_IN_FLIGHT] > 0 and not (disk / "mq").exists()
+    return Device(has_requests, progress, below, is_counted=False)
 
 
 def _has_writes_in_flight(device: Path) -> bool:
