@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from totemd.ha.core.model.definitions import Resources
 from totemd.ha.runner.audits.reachability import Bound, bound_sockets
 from totemd.ha.runner.hazards.listeners import Server, Sight, judge, look_at
+from totemd.record import replace
 
 IP = "192.0.2.10"
 IP6 = "2001:db8::10"
@@ -108,6 +109,10 @@ def test_the_ports_of_a_socket_unit_count_without_a_process():
         ([LOCAL], [Bound(IP, 443, 2)], "", "", None),
         ([LOCAL], [Bound(IP, 123, 2, IPPROTO_UDP)], "", "", "not-listening"),
         ([LOCAL], [], f"tcp://{IP}:6379", "", None),
+        # A web server on every node, which the service does not name
+        ([LOCAL], [Bound("0.0.0.0", 443, 2)], "tcp://127.0.0.1:6379", "", "unverified"),
+        ([LOCAL], [Bound("127.0.0.1", 443, 2)], "", "", "not-listening"),
+        ([], [Bound("0.0.0.0", 443, 2)], "", "", None),
         # docker
         ([], [], "", "it escapes", "unverified"),
         ([], [Bound("0.0.0.0", 80, 2)], "http://localhost/", "it escapes", None),
@@ -119,6 +124,32 @@ def test_kinds_of_service(own, others, check, blind_spot, expected):
     assert [(one.kind, one.harms_clients) for one in found] == [(expected, expected == "not-listening")] * bool(
         expected
     )
+
+
+@pytest.mark.parametrize(("other", "kind"), [("198.51.100.10", "unverified"), (IP6, "not-listening")])
+def test_a_router_that_serves_one_of_its_networks_raises_no_alarm(other, kind):
+    dns = Bound(IP, 53, 1, IPPROTO_UDP)
+    found = judge(server_of(f"{IP}/24", f"{other}/24"), Sight((dns,)), [dns, SSH], EPHEMERAL)
+    assert [one.id for one in found] == [f"{kind}:{other}"]
+
+
+@pytest.mark.parametrize(
+    ("published", "passes"),
+    [
+        ([("0.0.0.0", 8080), ("::", 8080)], True),
+        ([("0.0.0.0", 8080), ("127.0.0.1", 6379)], False),
+        ([("::", 8080)], False),
+        ([], False),
+    ],
+)
+@pytest.mark.parametrize("uses_docker", [True, False])
+def test_a_container_passes_if_every_port_that_docker_publishes_is_open(published, passes, uses_docker):
+    server = replace(server_of(), handing_over="a.service", uses_docker=uses_docker)
+    with socket.socket() as held:
+        sockets = [SSH, *(Bound(*place, os.fstat(held.fileno()).st_ino) for place in published)]
+        sight = look_at(server, {"docker.service": {os.getpid()}}, sockets, is_thorough=True)
+    found = [one.kind for one in judge(server, sight, sockets, EPHEMERAL)]
+    assert found == ([] if passes and uses_docker else ["unverified"])
 
 
 SOCKETS = st.lists(

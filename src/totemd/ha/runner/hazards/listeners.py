@@ -26,6 +26,8 @@ from totemd.record import record
 CONFIRM_S: Final = 9.0
 """How long a finding must hold. A program may open its ports one by one, or close them for a reload."""
 NAMED_MAX: Final = 4
+DOCKER: Final = "docker.service"
+WEB_PORTS: Final = {"http": 80, "https": 443}
 
 
 @record
@@ -38,6 +40,14 @@ class Server:
     """The ports of its socket units, on which systemd listens for it."""
     handing_over: str = ""
     """A unit whose payload runs outside its cgroup."""
+    uses_docker: bool = False
+    """Whether such a unit depends on docker."""
+
+    @property
+    def all_units(self) -> tuple[str, ...]:
+        """The units whose sockets may be the service's."""
+        units = (*self.units, *self.resources.shared)
+        return (*units, DOCKER) if self.uses_docker else units
 
 
 @record
@@ -49,6 +59,8 @@ class Sight:
     """Those of its shared units, such as a proxy that runs on every node."""
     blind_spot: str = ""
     """Why it may have further ones."""
+    of_docker: tuple[Bound, ...] = ()
+    """The published ports of all containers, among which are the service's."""
 
 
 def _receives(bound: Bound, ip: str) -> bool:
@@ -64,15 +76,21 @@ def _is_for_replies(bound: Bound, ephemeral: range) -> bool:
 def _checked(url: str) -> tuple[str, int]:
     """Return the address and port that a check asks, as far as its URL has them."""
     parts = urlsplit(url)
-    port = parts.port or {"http": 80, "https": 443}.get(parts.scheme, 0)
+    port = parts.port or WEB_PORTS.get(parts.scheme, 0)
     with suppress(ValueError):
         return str(ip_address(parts.hostname or "")), port
     return "", port
 
 
+def _are_all_open(sockets: Collection[Bound], ip: str) -> bool:
+    ports = {(bound.protocol, bound.port) for bound in sockets}
+    open_ports = {(bound.protocol, bound.port) for bound in sockets if _receives(bound, ip)}
+    return bool(ports) and open_ports == ports
+
+
 def _is_served(ip: str, server: Server, sight: Sight, servers: Collection[Bound]) -> bool:
     checked_ip, checked_port = _checked(server.resources.check)
-    if checked_ip == ip:
+    if checked_ip == ip or _are_all_open(sight.of_docker, ip):
         return True
     for bound in servers:
         if not _receives(bound, ip):
@@ -95,6 +113,17 @@ def _listed(sockets: Collection[Bound]) -> str:
     return ", ".join(sorted(names)[:NAMED_MAX]) + more
 
 
+def _doubt(ip: str, sight: Sight, servers: Collection[Bound], served: Collection[str]) -> str:
+    """Return why a service may be in order although it listens only on other addresses, or ""."""
+    if any(_receives(bound, ip) for bound in sight.own):
+        return "apart from a UDP port that may be for replies"
+    if any(ip_address(other).version == ip_address(ip).version for other in served):
+        return "which may be meant, as on a router"
+    if any(bound.port in WEB_PORTS.values() and _receives(bound, ip) for bound in servers):
+        return "which a web server on this host may forward to"
+    return ""
+
+
 def judge(server: Server, sight: Sight, sockets: Collection[Bound], ephemeral: range) -> Iterator[Condition]:
     """Yield a condition for each floating address on which nothing is seen to take the service's clients.
 
@@ -102,13 +131,14 @@ def judge(server: Server, sight: Sight, sockets: Collection[Bound], ephemeral: r
     """
     servers = [bound for bound in sockets if not _is_for_replies(bound, ephemeral)]
     own = [bound for bound in sight.own if bound in servers and not ip_address(bound.address).is_multicast]
-    for address in server.resources.addresses:
-        ip = str(ip_interface(address).ip)
-        if _is_served(ip, server, sight, servers):
+    ips = [str(ip_interface(address).ip) for address in server.resources.addresses]
+    served = [ip for ip in ips if _is_served(ip, server, sight, servers)]
+    for ip in ips:
+        if ip in served:
             continue
         blind_spot = sight.blind_spot
-        if own and not blind_spot and any(_receives(bound, ip) for bound in sight.own):
-            blind_spot = f"it listens only on {_listed(own)}, apart from a UDP port that may be for replies"
+        if own and not blind_spot and (doubt := _doubt(ip, sight, servers, served)):
+            blind_spot = f"it listens only on {_listed(own)}, {doubt}"
         if blind_spot:
             evidence = f"nothing is seen to listen on {ip}, and {blind_spot}"
             yield Condition(UNVERIFIED, ip, evidence, is_certain=False)
@@ -146,7 +176,16 @@ def look_at(server: Server, pids: Mapping[str, set[int]], sockets: Collection[Bo
     elif not own and _has_own_network(processes):
         # podman would hold each published port on the host.
         blind_spot = "the service has a network of its own, to which the host may forward the address"
-    return Sight(own, tuple(bound for bound in sockets if bound.inode in shared), blind_spot)
+    published = set()
+    # A quick search might miss the port of the service's own container.
+    if server.uses_docker and is_thorough:
+        published = held_by(pids.get(DOCKER, set()))
+    return Sight(
+        own,
+        of_helpers=tuple(bound for bound in sockets if bound.inode in shared),
+        blind_spot=blind_spot,
+        of_docker=tuple(bound for bound in sockets if bound.inode in published),
+    )
 
 
 class Listeners(HostSource):
@@ -181,7 +220,7 @@ class Listeners(HostSource):
         known = self._sound if lasting == self._sockets else {}
         due = {name: server for name, server in servers.items() if server != known.get(name)}
         pids: dict[str, set[int]] = defaultdict(set)
-        units = {unit for server in due.values() for unit in (*server.units, *server.resources.shared)}
+        units = {unit for server in due.values() for unit in server.all_units}
         for cgroup, unit in cgroups.find(units).items():
             pids[unit] |= cgroup_processes(cgroup)
         found = {}
@@ -208,7 +247,9 @@ async def _describe(service: Watched) -> Server:
                 if kind in ("Stream", "Datagram") and port.isdecimal() and not place.startswith(("/", "@", "vsock")):
                     ports.add(int(port))
     handing_over = next((name for name, member in members.items() if member.unit.handover), "")
-    return Server(resources, tuple(members), frozenset(ports), handing_over)
+    units = (member.unit for member in members.values())
+    uses_docker = any(unit.handover and DOCKER in (*unit.pulls, *unit.after) for unit in units)
+    return Server(resources, tuple(members), frozenset(ports), handing_over, uses_docker)
 
 
 SOURCE = Listeners
