@@ -13,10 +13,12 @@ from totemd.ha.core.lifecycle.retreat import CARRIER_WAIT_S, REPEAT_WAIT_S, RETR
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Policy
 from totemd.ha.core.model.observation import Observation, maybe_present, unable, unlikely
-from totemd.ha.core.model.paths import POLICY
+from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.core.model.reports import Exposure
 from totemd.ha.core.model.warning_kinds import NO_CARRIER, NO_UPLINK
+from totemd.ha.core.node import reporter
 from totemd.ownership.states import State
+from totemd.record import replace
 
 IPS = ("192.0.2.10", "2001:db8::10")
 IDS = tuple(f"{NO_UPLINK}:{ip}" for ip in IPS)
@@ -139,6 +141,16 @@ def test_what_keeps_the_service_in_place(how):
     assert cluster.nodes[1].condition is State.RUNNING
 
 
+def test_a_service_that_could_not_start_elsewhere_stays():
+    cluster, owner = running(2)
+    cluster.change(after=("s1",))
+    cluster.put(f"{DEFINITIONS}/s1", encode(replace(cluster.snapshot.definitions["s1"], started=False)))
+    wire(owner, LOST)
+    wire(cluster.nodes[2], CONNECTED)
+    assert run(cluster, 3 * WAIT_S) == []
+    assert owner.condition is State.RUNNING
+
+
 def test_a_stop_that_has_begun_is_not_in_vain():
     cluster = wired(LOST, CONNECTED, CONNECTED)
     owner = cluster.nodes[1]
@@ -150,6 +162,30 @@ def test_a_stop_that_has_begun_is_not_in_vain():
     run(cluster, 2)
     owner.condition = State.STOPPED
     assert run(cluster, 3) == [2]
+
+
+def test_a_refused_move_is_tried_again_only_for_a_new_loss():
+    cluster = wired(LOST, CONNECTED, CONNECTED)
+    owner = cluster.nodes[1]
+    owner.is_slow = True
+    run(cluster, WAIT_S + 2)
+    assert owner.condition is State.STOPPING
+    owner.is_slow = False
+    owner.condition = State.HALTED
+    assert run(cluster, 3 * WAIT_S) == []
+    assert owner.condition is State.RUNNING
+    wire(owner, CONNECTED)
+    run(cluster, 2)
+    wire(owner, LOST)
+    assert run(cluster, WAIT_S + 4) == [2]
+
+
+@pytest.mark.parametrize("lose", [lose_carrier, lambda node: wire(node, LOST)])
+def test_the_shortest_reports_still_move_the_service(monkeypatch, lose):
+    monkeypatch.setattr(reporter, "ENTRY_BYTES_MAX", 1)
+    cluster = wired(CONNECTED, LOST, CONNECTED, prefer=(1, 2))
+    lose(cluster.nodes[1])
+    assert run(cluster, WAIT_S + 4) == [3]
 
 
 @pytest.mark.parametrize(("standby", "moves"), [(CONNECTED, True), (SILENT, True), (LOST, False)])

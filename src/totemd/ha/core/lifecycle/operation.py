@@ -39,7 +39,7 @@ class Operation:
             incidents.forget_failed_start()
         incidents.follow_mount(is_away=context.workload.lacks_mount)
         is_to_move = placement.target or placement.eligibility.ban(context.nodeid) or placement.reason_to_move
-        if context.is_stopped or (is_running and not is_to_move):
+        if context.is_stopped or (is_running and not (is_to_move or placement.eligibility.plight)):
             incidents.forget_refusal()
         held = context.held_record
         incidents.expire(

@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd import __version__
 from totemd.documents import encode_tersely
+from totemd.ha.core.model.conditions import Condition, Effect, first
 from totemd.ha.core.model.paths import NODES, amendment_path
 from totemd.ha.core.model.reports import Amendment, Caveat, DeviceReport, Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.model.signals import SIGNAL_AFTER_S
@@ -25,6 +26,18 @@ AMENDMENTS_MIN: Final = 16
 """A report is rewritten after this many amendments or up to twice as many, so that the nodes take turns."""
 INVALID_REPORT_S: Final = 10.0
 """The delay before a report is rewritten that reads back as invalid, as in a directory with unsafe permissions."""
+RULED_OUT_MIN: Final = 2
+"""The shortest entry still proves the uplink of an address of each IP version."""
+
+
+def _first_conditions(conditions: tuple[Condition, ...], count: int) -> tuple[Condition, ...]:
+    """Keep what makes the service leave, because its owner goes by the stored reports (OWN-40)."""
+    leaving = first(conditions, Effect.LEAVES)
+    if leaving is None:
+        return conditions[:count]
+    # A reader takes the gravest from the entry's other fields only if there are no conditions.
+    kept = conditions[: max(count, 1)]
+    return kept if leaving in kept else (*kept, leaving)
 
 
 def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
@@ -46,7 +59,7 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
             warnings=tuple(Caveat(one.id, one.text[:length]) for one in fitness.warnings[:count]),
             conditions=tuple(
                 replace(one, evidence=one.evidence[:length], remedy=one.remedy[:length])
-                for one in fitness.conditions[:count]
+                for one in _first_conditions(fitness.conditions, count)
             ),
             units=units,
             observation=replace(seen, evidence=seen.evidence[: length // 4], obstacle=seen.obstacle[: length // 4]),
@@ -54,7 +67,7 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
                 exposure,
                 listeners=exposure.listeners[:count],
                 mirrors=exposure.mirrors[:count],
-                ruled_out=exposure.ruled_out[:count],
+                ruled_out=exposure.ruled_out[: max(count, RULED_OUT_MIN)],
                 jobs=exposure.jobs[:count],
             ),
         )
