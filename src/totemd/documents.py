@@ -22,6 +22,8 @@ INTEGER_MAX: Final = 2**63 - 1
 
 _REPORT_ENTRIES: Final = "services"
 """Most values in this field are the same on all nodes, and in a node's next report."""
+_CONDITIONS: Final = "conditions"
+"""Other fields of a report repeat this one, so it is left out if it has a value that only a later release knows."""
 _REMEMBERED_MAX: Final = 4096
 _REMEMBERED_LENGTH_MAX: Final = 1000
 
@@ -142,7 +144,17 @@ def _converter(kind: Any, key: str) -> Callable[[Any], Any]:
             return members[value]
         raise _invalid(key)
 
-    return convert
+    return _empty_if_invalid(convert) if item is not None and key == _CONDITIONS else convert
+
+
+def _empty_if_invalid(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    def try_to_convert(value: Any) -> Any:
+        try:
+            return convert(value)
+        except InvalidDocument:
+            return ()
+
+    return try_to_convert
 
 
 def _remembering(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:

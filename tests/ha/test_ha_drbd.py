@@ -954,7 +954,7 @@ def test_a_service_is_told_of_each_change_within_a_second_and_only_once(tools, s
         before = watching.seen
         watching.change(scope=scope_of(*units))
         # The workload itself reports what its own change has ended.
-        watching.changes += watching.seen != before
+        watching.changes += watching.seen != before and not watching.seen.is_pending
 
     async def story():
         await service.wait_for_result()

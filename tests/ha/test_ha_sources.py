@@ -140,6 +140,20 @@ def test_a_result_holds_for_its_time_and_its_lapse_lifts_no_bar_and_fails_no_ser
     simulate(story)
 
 
+@pytest.mark.parametrize("kind", [OfHost, OfService])
+def test_a_source_that_cannot_tell_whether_it_is_concerned_examines_the_service(kind):
+    async def story(tasks):
+        source = kind()
+        source.causes = {"web"}
+        source.concerns = lambda service: service.unit_states["none.service"]
+        watching = Watching(tasks, source, watched())
+        await source.wait_for_look()
+        assert ids(watching) == ["cause:web"]
+        assert watching.complaints
+
+    simulate(story)
+
+
 def test_a_report_waits_for_the_first_result_only_so_long():
     async def story(tasks):
         source = OfHost()

@@ -63,7 +63,7 @@ def examined(source, service):
             watching = Watching(tasks, source, service)
             await source.wait_for_look()
             tasks.cancel_scope.cancel()
-        assert not watching.complaints
+        assert not watching.complaints, watching.complaints[0]
         return watching.seen
 
     return trio.run(examine)

@@ -13,7 +13,7 @@ from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.model.conditions import Condition, Effect, bar_among, gravest, in_force
 from totemd.ha.core.model.entries import with_conditions, with_findings
 from totemd.ha.core.model.observation import Observation, combine
-from totemd.ha.core.model.reports import Fitness
+from totemd.ha.core.model.reports import Fitness, NodeReport
 from totemd.ownership.states import State
 
 CONDITIONS = st.builds(
@@ -46,6 +46,17 @@ def test_a_report_means_the_same_with_and_without_its_conditions(conditions, ack
     assert verdict(in_force(earlier.conditions, acknowledged)) == expected
     warnings = {(one.id, one.text) for one in earlier.conditions if one.is_warning}
     assert warnings == {(one.id, one.text) for one in seen.warnings}
+
+
+@given(st.lists(CONDITIONS, min_size=1, max_size=4))
+def test_an_effect_of_a_later_release_leaves_the_report_valid(conditions):
+    seen = combine(Observation(conditions=tuple(conditions)))
+    entry = with_findings(Fitness("web", stray=True), seen, seen.conditions, ())
+    stored = json.loads(encode_tersely(NodeReport("runner", services=(entry,))))
+    stored["services"][0]["conditions"][0]["effect"] = "from-the-future"
+    [read] = decode(NodeReport, json.dumps(stored).encode()).services
+    assert read.stray
+    assert verdict(with_conditions(read).conditions) == verdict(seen.conditions)
 
 
 def unheard_of(effect, **fields):

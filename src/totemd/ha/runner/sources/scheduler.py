@@ -71,7 +71,7 @@ class Board:
         self._service = service
         self._is_showing = True
         for job in self._jobs:
-            if job.source.concerns(service):
+            if job.concerns(service):
                 job.admit(self)
             else:
                 job.dismiss(self)
@@ -118,6 +118,14 @@ class _Job:
         """The callers of `wait_for_look`, oldest first."""
         self._error = ""
         """Why the last examination has failed."""
+
+    def concerns(self, service: Watched) -> bool:
+        """Ask the source. If it cannot tell, the service is examined."""
+        try:
+            return self.source.concerns(service)
+        except Exception as error:
+            self._note_failure(error)
+            return True
 
     def admit(self, board: Board) -> None:
         if board in self._entries:

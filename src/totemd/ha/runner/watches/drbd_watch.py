@@ -24,6 +24,7 @@ class DrbdWatch(ServiceSource):
 
     topic = "replication"
     valid_s = 180.0
+    awaited_s = 10.0
     if_unknown = Effect.LAST_RESORT
     # A change of DRBD's state is examined twice, and that needs the pause in between.
     follows_changes = False

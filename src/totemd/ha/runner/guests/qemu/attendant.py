@@ -15,7 +15,7 @@ from totemd.client._files import files_at
 from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
-from totemd.ha.core.model.conditions import Condition
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition
 from totemd.ha.core.model.observation import Observation
 from totemd.ha.core.model.warning_kinds import DIVERTED, PAUSED_GUEST, UNSTARTABLE
@@ -79,6 +79,7 @@ class Attendant(ServiceSource):
     topic = "guests"
     # The trials of all guests take turns, and each reports a hang by itself.
     valid_s = PASSED_TRIAL_S
+    if_unknown = Effect.LAST_RESORT
     # A trial right after a stop would be in the way of a restart.
     follows_changes = False
 

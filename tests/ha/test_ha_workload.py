@@ -1,0 +1,183 @@
+"""The real workload and its sources, on a host whose systemd, network and dead man's switch do as they are told."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+from watching import scope_of
+
+from totemd.ha import deadlines, host_files
+from totemd.ha.core.local.check_times import Standbys
+from totemd.ha.core.local.mount_wait import Absence
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.observation import CLEAR, maybe_present
+from totemd.ha.mounts import seal, table
+from totemd.ha.runner import escapes
+from totemd.ha.runner.activation import presence, starting
+from totemd.ha.runner.facilities import Facilities
+from totemd.ha.runner.guests.qemu.attendant import Attendant
+from totemd.ha.runner.sources import source
+from totemd.ha.runner.sources.scheduler import Scheduler
+from totemd.ha.runner.systemd import UnitState
+from totemd.ha.runner.watches import drivers, mount_watch
+from totemd.ha.runner.watches.drbd_watch import DrbdWatch
+from totemd.ha.runner.watches.stall_watch import StallWatch
+from totemd.ha.runner.workload import SystemdWorkload
+from totemd.ownership.states import State
+
+pytestmark = pytest.mark.trio
+
+
+def nothing(*_, **__):
+    pass
+
+
+def answer(value=None):
+    async def call(*_, **__):
+        await trio.lowlevel.checkpoint()
+        return value
+
+    return call
+
+
+class Units:
+    """Stands for systemd."""
+
+    silent_s = 0.0
+    refresh = answer({})
+    log = answer(())
+
+    def __init__(self):
+        self.states = {}
+        self.started = []
+
+    def watch(self, name, changed):
+        self.states[name] = UnitState(changed)
+        self.states[name].update("inactive", "dead", False)
+        return self.states[name]
+
+    async def start(self, name):
+        self.started.append(name)
+        self.states[name].update("active", "running", False)
+
+
+class Host:
+    def __init__(self, tasks):
+        self._tasks = tasks
+        self.systemd = Units()
+        self.killed = []
+        self.complaints = []
+
+    async def manage(self, unit):
+        """Return the workload of a service with this unit, after its first look."""
+        mount = SimpleNamespace(absence=Absence(), look=nothing)
+        inventory = SimpleNamespace(systemd=self.systemd, shared_mount=mount, take_turn=answer(), rescan=answer())
+        addresses = SimpleNamespace(problem="", failure="", interruption="", warnings=(), ips=(), ruled_out=())
+        vars(addresses).update(add=nothing, remove=nothing, expire_at=nothing, remains=str)
+        deadman = SimpleNamespace(problem="", failure="", pulse=deadlines.Pulse())
+        vars(deadman).update(watch=nothing, confirm=answer(), release=answer(True))
+        facilities = Facilities(
+            nodeid=1,
+            inventory=inventory,
+            network=SimpleNamespace(group=lambda *_: addresses),
+            scheduler=Scheduler(self._tasks, self.complaints.append),
+            kill=self.killed.append,
+            deadman=deadman,
+            stamps=None,
+            changed=nothing,
+            publish_log=nothing,
+            standbys=lambda _: Standbys(),
+        )
+        workload = SystemdWorkload("web", Definition(Resources((unit,))), facilities, None)
+        scope = scope_of(unit)
+        scope.start_order.append(unit)
+        workload.rescoped(scope)
+        self._tasks.start_soon(workload.run)
+        await trio.sleep(2)
+        assert workload.condition is State.STOPPED
+        return workload
+
+
+@pytest.fixture
+async def host(nursery, monkeypatch, tmp_path):
+    async def at_once(function, *arguments, **_):
+        await trio.lowlevel.checkpoint()
+        return function(*arguments)
+
+    monkeypatch.setattr(host_files, "RUN", tmp_path)
+    monkeypatch.setattr(source, "in_thread", at_once)
+    monkeypatch.setattr(escapes, "observe", answer({}))
+    monkeypatch.setattr(StallWatch, "concerns", nothing)
+    monkeypatch.setattr(drivers, "look", lambda _: {})
+    monkeypatch.setattr(drivers, "probe", answer({}))
+    for module in (deadlines, presence, starting):
+        monkeypatch.setattr(module, "clock", trio.current_time)
+    return Host(nursery)
+
+
+async def start(workload, left_s):
+    workload.expire_at(trio.current_time() + left_s)
+    workload.start(7)
+    await trio.sleep(2)
+
+
+@pytest.mark.parametrize(("left_s", "state"), [(10, State.RUNNING), (0, State.FAILED)])
+async def test_nothing_starts_after_the_deadline(host, autojump_clock, left_s, state):
+    workload = await host.manage("web.socket")
+    await start(workload, left_s)
+    assert workload.condition is state
+    assert bool(host.systemd.started) == host_files.ServiceFiles("web").owner.exists() == (state is State.RUNNING)
+
+
+@pytest.mark.parametrize(("wait_s", "state"), [(7, State.RUNNING), (9, State.FAILED)])
+async def test_a_renewal_that_comes_too_late_kills(host, autojump_clock, wait_s, state):
+    workload = await host.manage("web.socket")
+    await start(workload, 10)
+    await trio.sleep(wait_s)
+    workload.expire_at(trio.current_time() + 10)
+    await trio.sleep(1)
+    assert workload.condition is state
+    assert bool(host.killed) == (state is State.FAILED)
+
+
+@pytest.mark.parametrize("probed", [CLEAR, maybe_present("the agent gave no answer")])
+async def test_a_standby_reports_what_its_probe_has_found(host, autojump_clock, monkeypatch, probed):
+    monkeypatch.setattr(drivers, "probe", answer({"ha-ocf@web.service": probed}))
+    workload = await host.manage("ha-ocf@web.service")
+    assert workload.observation.activity is probed.activity
+
+
+async def test_a_file_system_that_breaks_fails_the_service(host, autojump_clock, monkeypatch):
+    mount = SimpleNamespace(path="/srv", disk="254:16")
+    faults = [""]
+    monkeypatch.setattr(mount_watch, "table", SimpleNamespace(read=lambda: [mount]))
+    monkeypatch.setattr(mount_watch, "fault", lambda *_: faults[-1])
+    monkeypatch.setattr(seal, "seal", nothing)
+    monkeypatch.setattr(seal, "unseal", nothing)
+    monkeypatch.setattr(table, "read", lambda *_: [])
+    workload = await host.manage("srv.mount")
+    await start(workload, 60)
+    assert workload.condition is State.RUNNING
+    faults.append("it has shut down")
+    await trio.sleep(2 * mount_watch.POLL_S)
+    assert (workload.condition, workload.detail) == (State.FAILED, faults[-1])
+
+
+async def test_a_standby_whose_drbd_has_never_been_examined_is_not_ready(host, autojump_clock, monkeypatch):
+    def crash(_, names):
+        raise KeyError("bug")
+
+    monkeypatch.setattr(DrbdWatch, "_poll", crash)
+    workload = await host.manage("ha-drbd@r0.service")
+    for _ in range(20):
+        assert workload.observation.ability == "unknown"
+        await trio.sleep(10)
+    assert host.complaints
+
+
+async def test_a_standby_whose_trial_of_a_guest_does_not_end_is_not_ready(host, autojump_clock, monkeypatch):
+    monkeypatch.setattr(Attendant, "look", lambda _: trio.sleep_forever())
+    workload = await host.manage("ha-qemu@web.service")
+    await trio.sleep(Attendant.valid_s)
+    assert [one.id for one in workload.observation.warnings] == ["unwatched:guests"]
+    assert workload.observation.ability == "unknown"
