@@ -12,7 +12,7 @@ from totemd.client._decoding import decode as decode_reply
 from totemd.client.errors import Refused
 from totemd.client.records import Node, decode_status
 from totemd.documents import decode, encode
-from totemd.ha.admin import operations
+from totemd.ha.admin import access, operations
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
 from totemd.ha.core.model.inquiries import Assessment
@@ -234,3 +234,21 @@ def test_a_patient_wait_ends_only_once_the_copy_stands_still(admin, files, monke
     with pytest.raises(Refused, match=r"not finished .* MiB left at 80 Mbit/s.*30 %"):
         admin.wait(change, 5, is_patient=is_patient)
     assert clock.now == waited_s
+
+
+@pytest.mark.parametrize("is_forecast", [False, True])
+def test_only_a_forecast_waits_for_a_store_that_hangs(monkeypatch, is_forecast):
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    clock.sleep = lambda seconds: setattr(clock, "now", clock.now + seconds)
+    monkeypatch.setattr(access, "time", clock)
+    replies = daemon_replies(2)
+    daemon = SimpleNamespace(status=lambda: decode_status(replies["status"]), nodes=list, member_records=list)
+    store = SimpleNamespace(
+        status=lambda: {"version": 1, "writable": True, "copies": [{"nodeid": n, "here": True} for n in (1, 2)]},
+        survey=lambda routine: {"stores": [{"nodeid": 1}, {"nodeid": 2, "silent_s": clock.now}]},
+    )
+    monkeypatch.setattr(Access, "_snapshot", lambda _: Snapshot({}))
+    admin = operations.Admin(daemon, store)
+    view = admin.view_for_forecast() if is_forecast else admin.view()
+    assert view.absent_stores == ({2} if is_forecast else set())
+    assert (clock.now < 0.25) != is_forecast

@@ -568,7 +568,7 @@ class NodeForecast:
 )
 def forecast_node(session: Session, node: NodeName, event: _Event = "failure") -> NodeForecast:
     """Say what would happen to quorum, the shared files and the services if a node failed or were drained now."""
-    return NodeForecast(forecast_in(session.services.view(), node, Event(event)))
+    return NodeForecast(forecast_in(session.services.view_for_forecast(), node, Event(event)))
 
 
 def forecast_in(view: View, node: str, event: Event) -> Forecast:

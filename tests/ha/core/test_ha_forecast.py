@@ -256,6 +256,52 @@ def test_an_owner_that_cannot_read_the_files_follows_neither_a_drain_nor_a_failb
     assert site.come_to_rest() == before
 
 
+@pytest.mark.parametrize(
+    ("neighbour", "moving"), [("plain", {"a", "b"}), ("in maintenance", set()), ("may return", {"a"})]
+)
+def test_a_power_off_is_not_counted_on_beside_maintenance_nor_for_a_payload_that_may_return(neighbour, moving):
+    site = Site(0, 0, 0)
+    for nodeid in site.nodes:
+        site.put(f"{FENCE_DEVICES}/{nodeid}", encode(FenceDevice("fence_test", 5.0)))
+    site.add("a", prefer=(1,), fencing=Fencing.POWER.value)
+    site.add("b", prefer=(1,))
+    site.settle()
+    if neighbour == "in maintenance":
+        site.edit("b", maintenance=True)
+    elif neighbour == "may return":
+        site.nodes[1].workloads["b"].units = (ManagedUnit("b.service", may_return=True),)
+    site.settle()
+    rows = site.view().forecast(1).services
+    assert {row.name: row.lack for row in rows} == {name: "" if name in moving else "safety" for name in "ab"}
+    del site.nodes[1]
+    site.run(12, 48)
+    assert site.settle().keys() == moving
+
+
+@pytest.mark.parametrize(
+    ("nodes", "damaged", "is_writable"), [(3, (1,), True), (3, (2,), False), (4, (2,), True), (4, (2, 3), False)]
+)
+def test_a_takeover_needs_half_of_the_replicas_intact(nodes, damaged, is_writable):
+    view = large_view(nodes, 1)
+    replicas = [Replica(nodeid, True, damaged=nodeid in damaged) for nodeid in view.members]
+    view = View(view.snapshot, view.ring, view.nodes, view.present, "", replicas)
+    forecast = view.forecast(1)
+    assert forecast.files.writable == is_writable
+    assert [row.lack for row in forecast.services] == ["" if is_writable else "replicas"]
+
+
+def test_a_rebalance_moves_nothing_to_a_last_resort():
+    site = Site(0, 0)
+    site.drain(2)
+    site.add("a")
+    site.add("b")
+    site.settle()
+    site.drain()
+    site.nodes[2].workloads["a"].probed = unlikely("a file is missing")
+    site.settle()
+    assert spread(site) == {"b": 2}
+
+
 def test_nothing_is_foreseen_to_move_for_a_drain_that_cannot_be_written():
     view = large_view(3, 3)
     view = View(view.snapshot, view.ring, view.nodes, view.present, "no majority", [Replica(1, True)])

@@ -53,7 +53,7 @@ def _forecast_failure(arguments: Namespace) -> int:
     if arguments.live or arguments.save or arguments.cancel:
         raise WrongUsage("--as-failure cannot be combined with --live, --save or --cancel")
     with open_session(arguments) as session:
-        view = session.services.view()
+        view = session.services.view_for_forecast()
         forecast = services.forecast_in(view, arguments.node, Event.FAILURE)
     affected = tuple(row.name for row in forecast.services)
     done = ServiceChange(False, services.bounded_overview(view, affected), affected=affected, forecast=forecast)

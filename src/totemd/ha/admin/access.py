@@ -34,6 +34,8 @@ PAUSE_MAX_S: Final = 2.0
 REPORTS_WAIT_S: Final = 1.0
 REPORT_VALID_S: Final = 5.0
 SURVEY_POLL_S: Final = 0.002
+SURVEY_WAIT_S: Final = 0.1
+"""Stores that work answer sooner. One that hangs must not hold up the commands on the other nodes."""
 CONFLICTS_S: Final = 30.0
 """How long a write is retried while it conflicts with other clients' changes."""
 
@@ -71,7 +73,8 @@ class Access:
         self._read_version: int | None = None
         """The version of the shared files that this connection has read last."""
         self._reports_due = inf
-        self._survey_due = inf
+        self._survey_wait_s = SURVEY_WAIT_S
+        """How long the next view waits for the stores' reports."""
 
     def view(self) -> View:
         """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
@@ -90,9 +93,14 @@ class Access:
         views = self._witness_views(ring.nodeid) if ring.witness and not read_only else {}
         return View(snapshot, ring, self.daemon.nodes(), present, read_only, replicas, logs, self._entries(), views)
 
+    def await_stores(self) -> None:
+        """Let the next view wait until each store has reported, or counts as unresponsive."""
+        self._survey_wait_s = UNRESPONSIVE_S + REPORTS_WAIT_S
+
     def _store_reports(self) -> dict[NodeId, StoreReport]:
-        """Return what the stores say about their disks, as health does. Only the first call waits for their reports."""
-        self._survey_due = min(self._survey_due, time.monotonic() + UNRESPONSIVE_S + REPORTS_WAIT_S)
+        """Return what the stores last said about their disks, as health does."""
+        due = time.monotonic() + self._survey_wait_s
+        self._survey_wait_s = 0.0
         pause_s = SURVEY_POLL_S
         while True:
             try:
@@ -100,8 +108,7 @@ class Access:
             except Refused:
                 # The status must work even if the store has just lost its daemon.
                 return {}
-            if survey.is_final or time.monotonic() >= self._survey_due:
-                self._survey_due = -inf
+            if survey.is_final or time.monotonic() >= due:
                 return {report.nodeid: report for report in survey.stores}
             time.sleep(pause_s)
             pause_s = min(2 * pause_s, REPORTS_WAIT_S / 10)

@@ -125,6 +125,11 @@ class Admin:
         """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
         return self._access.view()
 
+    def view_for_forecast(self) -> View:
+        """Like `view`, but wait the few seconds that it takes to tell that a store hangs."""
+        self._access.await_stores()
+        return self.view()
+
     def wait(
         self,
         operation: Operation,
@@ -361,6 +366,7 @@ class Admin:
 
     def rebalance(self, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
         """Move the services that would be better placed elsewhere, and no others."""
+        self._access.await_stores()
         view = self._access.current_view()
         check_writable(view, ())
         if manner is Manner.LIVE:
@@ -454,7 +460,7 @@ class Admin:
 
         A repeat tries the moves again that the node has given up.
         """
-        before = self.view()
+        before = self.view_for_forecast()
         moved = before.owned_by(nodeid)
         plan: list[PlannedMove] = []
         answers = try_guests(self._access, before, moved)
