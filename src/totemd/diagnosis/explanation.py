@@ -174,7 +174,8 @@ def _is_bare_outage(finding: Finding) -> bool:
 
 
 def _with_cause(outage: Finding, cause: Finding) -> Finding:
-    merged = because(cause, "outage", outage=outage)
+    lead_in = "" if cause.rule.is_reaction else "the cause: "
+    merged = because(cause, "outage", outage=outage, lead_in=lead_in)
     return replace(merged, check=outage.check, severity=outage.severity, service=outage.service)
 
 

@@ -32,7 +32,7 @@ RULES: Final = {
     ),
     "unknown.access": Rule("{text}", "run the command as root", outcome=_UNKNOWN),
     "symptom": Rule("{text}", "run `{command}` to find the cause", "totemctl why"),
-    "outage": Rule("{outage}; the cause: {cause}", "{cause:remedy}"),
+    "outage": Rule("{outage}; {lead_in}{cause}", "{cause:remedy}"),
     "daemon": Rule("{error}", "run `{command}` as root", "totemctl why"),
     "daemon.gone": Rule("the daemon of {node:node} is not running or does not answer", *_WHY_THERE),
     "ring_progress": Rule(

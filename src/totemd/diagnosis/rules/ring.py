@@ -176,6 +176,7 @@ RULES: Final = {
         "so nothing keeps {nodes} from forming a second cluster",
         "bring the absent nodes back{way_out:also}",
         manual="clusters.md#force-quorum",
+        is_reaction=True,
     ),
     # Faults that the path probes find
     "duplicate_id": Rule("two daemons use the node id of {nodes}", _STOP_CLONE),

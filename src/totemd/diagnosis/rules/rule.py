@@ -55,3 +55,5 @@ class Rule:
     """Whether the finding is about the past."""
     in_status: bool = False
     """Whether `totemctl status` shows the same as one of the daemon's warnings."""
+    is_reaction: bool = False
+    """Whether it is an administrator's answer to a fault. It leads that fault's consequences, but has caused none."""

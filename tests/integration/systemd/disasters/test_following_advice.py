@@ -67,7 +67,7 @@ def test_two_of_three_nodes_are_lost(make_site, forced):
     steps = site.advice("n1", saying="are down|are unreachable", only="recover")
     if forced:
         site.shell("n1", "totemctl cluster expected 1 --yes")
-        steps = site.advice("n1", saying=r"\AQuorum is forced")
+        steps = site.advice("n1", saying=r"\AThe shared files are read-only.*\); quorum is forced")
     site.follow(steps)
     site.assert_healthy(["n1"])
 
