@@ -10,7 +10,7 @@ from kept_answers import Kept
 from managed import check_equal, cluster_with_files, start_all, start_stores, stop_all, switches
 from totemd.client import open_files
 from totemd_lab.loopback import Witness, retry_until, wait_for_state
-from totemd_lab.released import PRESENT, PREVIOUS_RELEASE, RELEASES, Installed
+from totemd_lab.released import FOURTH_RELEASE, PRESENT, PREVIOUS_RELEASE, RELEASES, Installed
 from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -98,7 +98,13 @@ def test_a_service_has_one_owner_during_a_rolling_upgrade_and_downgrade(site: Si
 @outside_the_gate
 def test_an_upgraded_store_guards_owner_records_but_admits_released_commands(site: Site, released: Installed) -> None:
     site.restart_all(PRESENT)
-    site.ask(released, "service add web --unit nginx --prefer hake --grace 60", "service move web hake")
+    add = "service add web --unit nginx --prefer hake --grace 60"
+    if released.commit == FOURTH_RELEASE:
+        # Its preview asks through files, which only runners up to 0.5.0 answer.
+        (refusal,) = site.run(released, add)
+        assert refusal.status == 1
+        add += " --force"
+    site.ask(released, add, "service move web hake")
     (removal,) = site.run(released, "files rm /totemd-services/owners/web")
     assert removal.status == 1
     site.ask(released, "service move web ling", "service move web hake", "service remove web")
