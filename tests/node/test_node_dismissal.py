@@ -177,6 +177,26 @@ def test_a_removed_node_releases_the_others_when_its_clients_know(nodeid, delay_
     assert max(told) <= quorum_without(world, nodeid, began) < began + (3 if delay_s else 1)
 
 
+def test_a_stop_during_synchronization_names_the_new_ring(formed_world):
+    world = formed_world(3)
+    life = world.lives[2]
+    leaver = world.lives[3]
+    leaver.leaving = True
+    leaver.call(lambda: leaver.node.leave(world.now))
+    deadline = world.now + 1
+    while not life.node.sync_in_progress:
+        assert world.now < deadline
+        world.run_until(world.now + 0.00005)
+    assert life.node.quorum.get_quorate()
+    before = life.node.quorum.view
+
+    stop(world, life, WAYS_OUT["signal"], [], [])
+
+    view = life.node.quorum.view
+    assert (view.quorate, view.members) == (False, (1, 2))
+    assert view.ring.seq > before.ring.seq
+
+
 def test_clients_that_read_do_not_delay_the_leave(formed_world):
     world = formed_world(3)
     began, life = world.now, world.lives[2]

@@ -11,7 +11,7 @@ from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import NO_RING, NodeId, RingId
 from totemd.record import record
 from totemd.services.base import Host, Listener, ServiceId
-from totemd.totem.api import RingMembership
+from totemd.totem.api import MembershipKind, RingMembership
 
 TYPE_FREE: Final = 0
 """The quorum type of a cluster without a quorum provider, which is always quorate."""
@@ -71,6 +71,8 @@ class Quorum:
         self._has_provider = has_provider
         self._quorate = not has_provider
         self._view = QuorumView(self._quorate, NO_RING, ())
+        self._withdrawal = QuorumView(False, NO_RING, ())
+        """What a stop would report. It names the newest ring, which may not have synchronized yet."""
         self._membership = MembershipChanged(NO_RING, (), (), ())
         self._next = self._membership
         self._listeners: list[tuple[Listener, int]] = []
@@ -143,7 +145,7 @@ class Quorum:
     def withdraw(self) -> None:
         """Report that this node has no quorum, because it is stopping. The provider must report nothing afterwards."""
         if self._quorate:
-            self._publish(QuorumView(False, self._view.ring, self._view.members))
+            self._publish(self._withdrawal)
 
     def _publish(self, view: QuorumView) -> None:
         self._quorate = view.quorate
@@ -159,7 +161,9 @@ class Quorum:
         )
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Do nothing: this service reports a new membership only after synchronization."""
+        """Only take note: this service reports a new membership after synchronization."""
+        if change.kind is MembershipKind.REGULAR and self._has_provider:
+            self._withdrawal = QuorumView(False, change.ring, change.members)
 
     def retry_pending(self) -> bool:
         """Do nothing and return True. This service never multicasts, so it has no messages to retry."""
