@@ -10,9 +10,9 @@ from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
-from totemd.ha import status
 from totemd.ha.core.ports import Power
 from totemd.ha.fencing import agent
+from totemd.ha.forecast import cluster
 from totemd.host.clock import clock
 from totemd.releases import ClusterVersion, Part, ProgramVersion
 from totemd_lab.loopback import retry_until
@@ -56,7 +56,7 @@ def test_a_disk_fails_over_only_while_its_nodes_have_devices(site, tmp_path):
 
 def test_an_old_node_prevents_new_devices_only_while_its_runner_is_connected(site, tmp_path, monkeypatch):
     old = ProgramVersion(1, "hake", Part.RUNNER, "0.3", is_present=False)
-    monkeypatch.setattr(status, "version_in", lambda ring: ClusterVersion.of([old]))
+    monkeypatch.setattr(cluster, "version_in", lambda ring: ClusterVersion.of([old]))
     set_device = f"fence set tope {tmp_path}/device"
     assert "hake" in site.ctl(set_device, 1).err
     site.hake.halt()
