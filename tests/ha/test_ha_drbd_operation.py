@@ -224,7 +224,7 @@ def test_a_first_service_starts_on_disks_with_earlier_resyncs(tools, state):
 
 def test_a_restore_advises_to_connect_a_disk_that_waits_for_its_peer(tools):
     tools.become(CUT_OFF)
-    fitness = SimpleNamespace(warnings=watch.ResourceWatch(tools.name, print).poll(0).warnings, check_fails=False)
+    fitness = SimpleNamespace(conditions=watch.ResourceWatch(tools.name, print).poll(0).conditions, check_fails=False)
     view = SimpleNamespace(ring=SimpleNamespace(nodeid=1), present=True, snapshot=SimpleNamespace(policy=Policy()))
     view.placement = lambda _name: SimpleNamespace(sightings=SimpleNamespace(fitness={1: fitness}))
     service = SimpleNamespace(name="data", definition=applied({"units": (DRBD,)}, None), waits_for=())
