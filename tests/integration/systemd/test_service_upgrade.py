@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.booted import NAMES
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.debian import IPV4, IPV6
@@ -74,3 +75,43 @@ def test_stored_services_run_once_during_the_upgrade_and_are_protected_after_it(
         for service, events in zip(services, EVENTS.values(), strict=True):
             for event in events:
                 apply(judge, event, service, random)
+
+
+def fail_over(judge, source, target):
+    """Gather the services on `source`, and cut its power while only `target` may take them."""
+    third = next(node for node in NAMES if node not in (source, target))
+    for service in judge.services:
+        if judge.owner(service) != source:
+            judge.command(source, f"totemctl service move {service.name} {source}")
+    judge.command(source, f"totemctl node drain {third}")
+    with judge.excused(source, boots=True), faults.powered_off(judge.cluster, judge.cluster.node(source)):
+        judge.wait_running([target])
+    judge.cluster.wait_for_member(source)
+    judge.command(target, f"totemctl node undrain {third}")
+    judge.settle(ask=target)
+
+
+def test_services_fail_over_between_the_releases_during_an_upgrade_and_a_downgrade(tmp_path):
+    random = Random(0)
+    services = [draw_service(random, number, [shape]) for number, shape in enumerate(("wrapper", "mount"))]
+    for number, service in enumerate(services, 50):
+        service.addresses = [f"{IPV4.format(number)}/24"]
+        service.running_on = ()
+        service.options = ""
+    first, second, third = NAMES
+    with ExitStack() as stack:
+        try:
+            released = snapshot(stack, PREVIOUS_RELEASE)
+        except NoHistoryError as error:
+            refuse(str(error))
+        present = snapshot(stack, plain=True)
+        judge = stack.enter_context(judged(released, ["ifupdown"] * 3, tmp_path))
+        judge.add(services)
+        judge.settle()
+        for image in (present, released):
+            upgrade_node_by_node(judge, image, [first])
+            fail_over(judge, second, first)
+            upgrade_node_by_node(judge, image, [second])
+            fail_over(judge, first, third)
+            upgrade_node_by_node(judge, image, [third])
+        fail_over(judge, third, second)

@@ -1,6 +1,7 @@
 """A cluster of booted hosts that are set up like Debian servers: network manager, dbus, fstab and packages."""
 
 import shutil
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -81,8 +82,8 @@ PreferredSource={ipv4}
 """
 _UPGRADE = """\
 set -e
-mount --bind /lab/out/upgrade /lab/source
-mount --bind /lab/out/upgrade/src /lab/installed
+mount --bind /lab/out/{directory} /lab/source
+mount --bind /lab/out/{directory}/src /lab/installed
 cd /lab/source/packaging
 cp -r systemd/. /usr/local/lib/systemd/system
 cp -r sysusers.d tmpfiles.d /usr/lib
@@ -137,5 +138,6 @@ class DebianServers(BootedCluster):
         """Replace totemd on a running host with a plain build, and run the package's postinst."""
         host = self.node(node)
         host.image = replace(image, prepare=_PREPARE)
-        shutil.copytree(image.source, host.out / "upgrade")
-        self.shell(node, _UPGRADE)
+        directory = f"upgrade-{time.monotonic_ns()}"
+        shutil.copytree(image.source, host.out / directory)
+        self.shell(node, _UPGRADE.format(directory=directory))
