@@ -6,10 +6,5 @@ from pkgutil import iter_modules
 from totemd.ha.runner.sources.source import HostSource, ServiceSource
 
 
-def all_hazards() -> list[HostSource | type[ServiceSource]]:
-    """Return them in the form that the scheduler takes."""
-    found: list[HostSource | type[ServiceSource]] = []
-    for module in iter_modules(__path__):
-        kind = import_module(f"{__name__}.{module.name}").SOURCE
-        found.append(kind() if issubclass(kind, HostSource) else kind)
-    return found
+def all_hazards() -> list[type[HostSource | ServiceSource]]:
+    return [import_module(f"{__name__}.{module.name}").SOURCE for module in iter_modules(__path__)]

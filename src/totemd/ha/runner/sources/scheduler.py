@@ -1,20 +1,16 @@
 """Recomputes all conditions from the present state, so that none outlives its cause (OWN-34)."""
 
-import traceback
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.errors import OperatorError
 from totemd.ha.core.model.observation import CLEAR, Observation
 from totemd.ha.runner.pacing import Pacer
-from totemd.ha.runner.sources.source import HostSource, Result, ServiceSource, Source, Watched
-from totemd.host.shortage.failures import SHORTAGES
+from totemd.ha.runner.sources.containment import RETRY_S, Contained, create
+from totemd.ha.runner.sources.source import HostSource, ServiceSource, Source, Watched
 
-RETRY_S: Final = 1.0
-"""The longest pause after an examination that has failed."""
 GATHER_S: Final = 0.05
 """The least time between two examinations of all services, so that a thousand wake-ups cause few."""
 
@@ -28,16 +24,18 @@ class Scheduler:
         self._shared: list[_Job] = []
         self._for_each: list[type[ServiceSource]] = []
 
-    def add(self, source: HostSource | type[ServiceSource]) -> None:
+    def add(self, source: HostSource | type[HostSource | ServiceSource]) -> None:
         """Have a source examine the services that get a board from now on."""
         if isinstance(source, HostSource):
             self._shared.append(self._job(source))
-        else:
+        elif issubclass(source, ServiceSource):
             self._for_each.append(source)
+        else:
+            self._shared.append(self._job(create(source)))
 
     def board(self, own: Sequence[ServiceSource], changed: Callable[[], object]) -> "Board":
         """Return the board of a new service, which has these sources besides the common ones."""
-        sources = [*own, *(kind() for kind in self._for_each)]
+        sources = [*own, *map(create, self._for_each)]
         return Board([*map(self._job, sources), *self._shared], changed)
 
     def _job(self, source: HostSource | ServiceSource) -> "_Job":
@@ -71,7 +69,7 @@ class Board:
         self._service = service
         self._is_showing = True
         for job in self._jobs:
-            if job.concerns(service):
+            if job.code.concerns(service):
                 job.admit(self)
             else:
                 job.dismiss(self)
@@ -109,23 +107,14 @@ class _Job:
         assert source.schedule is None
         source.schedule = self
         self.source = source
+        """Only for its settings. All calls go through `code`."""
+        self.code = Contained(source, complain)
         self._tasks = tasks
-        self._complain = complain
         self._entries: dict[Board, _Entry] = {}
         self._run: _Run | None = None
         """None while the source concerns no service."""
         self._waiting: list[trio.Event] = []
         """The callers of `wait_for_look`, oldest first."""
-        self._error = ""
-        """Why the last examination has failed."""
-
-    def concerns(self, service: Watched) -> bool:
-        """Ask the source. If it cannot tell, the service is examined."""
-        try:
-            return self.source.concerns(service)
-        except Exception as error:
-            self._note_failure(error)
-            return True
 
     def admit(self, board: Board) -> None:
         if board in self._entries:
@@ -152,7 +141,7 @@ class _Job:
             self._run.due.set()
 
     def start_soon(self, task: Callable[[], Awaitable[object]]) -> None:
-        self._tasks.start_soon(task)
+        self._tasks.start_soon(self.code.repair, task)
 
     def restart(self) -> None:
         if self._run is None:
@@ -179,7 +168,7 @@ class _Job:
         entry = _Entry()
         self._entries[board] = entry
         self._limit(entry, self.source.awaited_s or self.source.valid_s)
-        board.post(self.source, self.source.first_result())
+        board.post(self.source, self.code.first_result())
 
     def _limit(self, entry: _Entry, valid_s: float) -> None:
         entry.expires_at = trio.current_time() + valid_s
@@ -189,7 +178,7 @@ class _Job:
     def _start(self) -> None:
         assert self._run is None
         self._run = _Run()
-        self._error = ""
+        self.code.error = ""
         self._tasks.start_soon(self._work, self._run)
 
     def _stop(self) -> None:
@@ -219,7 +208,7 @@ class _Job:
             await trio.lowlevel.checkpoint_if_cancelled()
             self._release(waiting)
             if is_round and run.round_at == inf:
-                run.round_at = trio.current_time() + source.pause_s()
+                run.round_at = trio.current_time() + self.code.pause_s()
             if not has_worked:
                 run.round_at = min(run.round_at, trio.current_time() + RETRY_S)
             if isinstance(source, HostSource):
@@ -249,15 +238,10 @@ class _Job:
         for entry in entries.values():
             if entry.expires_at == inf and not entry.has_lapsed:
                 self._limit(entry, source.valid_s)
-        try:
-            results = await self._ask([board.service for board in entries])
-        except Exception as error:
-            await trio.lowlevel.checkpoint_if_cancelled()
-            self._note_failure(error)
+        results = await self.code.examine([board.service for board in entries])
+        if results is None:
             return False
-        await trio.lowlevel.checkpoint_if_cancelled()
-        self._error = ""
-        valid_s = source.valid_s if source.pause_s() < inf else inf
+        valid_s = source.valid_s if self.code.pause_s() < inf else inf
         pacer = Pacer()
         for (board, entry), result in zip(entries.items(), results, strict=True):
             if result is not None and self._entries.get(board) is entry:
@@ -268,24 +252,6 @@ class _Job:
             if len(results) > 1:
                 await pacer.pause_if_busy()
         return True
-
-    async def _ask(self, services: Sequence[Watched]) -> list[Observation | None]:
-        source = self.source
-        if isinstance(source, ServiceSource):
-            (service,) = services
-            return [_as_observation(await source.examine(service))]
-        found = await source.examine(services)
-        return [_as_observation(found.get(service.name, CLEAR)) for service in services]
-
-    def _note_failure(self, error: Exception) -> None:
-        self._error = str(error) or type(error).__name__
-        if isinstance(error, OSError | MemoryError):
-            SHORTAGES.explain(error)
-        elif not isinstance(error, OperatorError):
-            # A bug in one source must not end the runner, and with it all services.
-            self._complain("".join(traceback.format_exception(error)))
-            return
-        self._complain(f"cannot examine the {self.source.topic}: {self._error}")
 
     async def _expire_results(self, run: "_Run") -> None:
         while True:
@@ -298,7 +264,7 @@ class _Job:
                 if entry.expires_at <= now and self._entries.get(board) is entry:
                     entry.expires_at = inf
                     entry.has_lapsed = True
-                    board.post(self.source, self.source.lapse(board.results[self.source], self._error))
+                    board.post(self.source, self.code.lapse(board.results[self.source]))
 
 
 class _Run:
@@ -315,9 +281,3 @@ class _Run:
 
 def _standbys_max(source: Source) -> int | None:
     return source.standbys_max if isinstance(source, HostSource) else None
-
-
-def _as_observation(result: Result) -> Observation | None:
-    if isinstance(result, Iterable):
-        return Observation(conditions=tuple(result))
-    return result
