@@ -10,8 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.ha.core.model.definitions import Resources
+from totemd.ha.runner.audits import reachability
 from totemd.ha.runner.audits.reachability import Bound, bound_sockets
-from totemd.ha.runner.hazards.listeners import Server, Sight, judge, look_at
+from totemd.ha.runner.hazards import listeners
+from totemd.ha.runner.hazards.listeners import Listeners, Server, Sight, judge, look_at
 from totemd.record import replace
 
 IP = "192.0.2.10"
@@ -173,3 +175,38 @@ def test_an_alarm_needs_a_full_view_in_which_no_socket_could_serve(own, of_helpe
         assert own
         assert not blind_spot
         assert all(one.address not in (condition.subject, wildcard) for one in own)
+
+
+def show(patch, sockets):
+    """Give the host these sockets. Those with an inode below 4 are the service's. Return a list of the searches."""
+    searches = []
+
+    def look(server, _pids, sockets, is_thorough):
+        searches.append(server)
+        return Sight(tuple(bound for bound in sockets if bound.inode < 4))
+
+    patch.setattr(reachability, "bound_sockets", lambda protocol: [one for one in sockets if one.protocol == protocol])
+    patch.setattr(listeners.cgroups, "find", lambda _units: {})
+    patch.setattr(listeners, "look_at", look)
+    return searches
+
+
+def test_only_the_service_that_has_lost_its_socket_is_searched_again(monkeypatch):
+    servers = {"a": server_of(f"{IP}/24"), "b": server_of(f"{IP6}/64")}
+    of_a = Bound(IP, 80, 1)
+    of_b = Bound(IP6, 80, 2)
+    source = Listeners()
+    for sockets, searched in (([of_a, of_b], "ab"), ([of_a, of_b, SSH], ""), ([of_a, of_b], ""), ([of_a], "b")):
+        searches = show(monkeypatch, sockets)
+        source._find(servers)
+        assert set(searches) == {servers[name] for name in searched}
+
+
+@given(SOCKETS, st.lists(SOCKETS, max_size=4), st.sampled_from([(f"{IP}/24",), (f"{IP}/24", f"{IP6}/64")]))
+def test_what_is_remembered_changes_no_finding(constant, history, addresses):
+    servers = {"a": server_of(*addresses)}
+    source = Listeners()
+    for sockets in history:
+        with pytest.MonkeyPatch.context() as patch:
+            show(patch, [*constant, *sockets])
+            assert source._find(servers).get("a", []) == Listeners()._find(servers)["a"]

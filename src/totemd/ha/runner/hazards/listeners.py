@@ -44,6 +44,10 @@ class Server:
     """Whether such a unit depends on docker."""
 
     @property
+    def ips(self) -> list[str]:
+        return [str(ip_interface(address).ip) for address in self.resources.addresses]
+
+    @property
     def all_units(self) -> tuple[str, ...]:
         """The units whose sockets may be the service's."""
         units = (*self.units, *self.resources.shared)
@@ -88,19 +92,24 @@ def _are_all_open(sockets: Collection[Bound], ip: str) -> bool:
     return bool(ports) and open_ports == ports
 
 
-def _is_served(ip: str, server: Server, sight: Sight, servers: Collection[Bound]) -> bool:
+def _proof(ip: str, server: Server, sight: Sight, servers: Collection[Bound]) -> tuple[Bound, ...] | None:
+    """Return the sockets that are enough to show that an address is served, whatever others there are."""
     checked_ip, checked_port = _checked(server.resources.check)
-    if checked_ip == ip or _are_all_open(sight.of_docker, ip):
-        return True
+    if checked_ip == ip:
+        return ()
     for bound in servers:
         if not _receives(bound, ip):
             continue
         if bound in sight.own or bound in sight.of_helpers:
-            return True
+            return (bound,)
         # Such a socket is a proxy's, as for a container's published port. Time servers bind UDP on every address.
         if bound.protocol == socket.IPPROTO_TCP and (bound.address == ip or bound.port == checked_port):
-            return True
-    return False
+            return (bound,)
+    return None
+
+
+def _is_served(ip: str, server: Server, sight: Sight, servers: Collection[Bound]) -> bool:
+    return _are_all_open(sight.of_docker, ip) or _proof(ip, server, sight, servers) is not None
 
 
 def _listed(sockets: Collection[Bound]) -> str:
@@ -131,7 +140,7 @@ def judge(server: Server, sight: Sight, sockets: Collection[Bound], ephemeral: r
     """
     servers = [bound for bound in sockets if not _is_for_replies(bound, ephemeral)]
     own = [bound for bound in sight.own if bound in servers and not ip_address(bound.address).is_multicast]
-    ips = [str(ip_interface(address).ip) for address in server.resources.addresses]
+    ips = server.ips
     served = [ip for ip in ips if _is_served(ip, server, sight, servers)]
     for ip in ips:
         if ip in served:
@@ -188,13 +197,38 @@ def look_at(server: Server, pids: Mapping[str, set[int]], sockets: Collection[Bo
     )
 
 
+@record
+class _Acquittal:
+    """A service that had no condition. Its processes need no search while the reason for that holds."""
+
+    server: Server
+    proof: frozenset[Bound] | None
+    """The sockets that take its clients. None if any change of the host's sockets may matter."""
+
+    def holds(self, server: Server, sockets: frozenset[Bound], *, have_changed: bool) -> bool:
+        if server != self.server:
+            return False
+        if self.proof is None:
+            return not have_changed
+        return self.proof <= sockets
+
+
+def _acquit(server: Server, sight: Sight, servers: Collection[Bound]) -> _Acquittal:
+    sockets: set[Bound] = set()
+    for ip in server.ips:
+        proof = _proof(ip, server, sight, servers)
+        if proof is None:
+            return _Acquittal(server, None)
+        sockets.update(proof)
+    return _Acquittal(server, frozenset(sockets))
+
+
 class Listeners(HostSource):
     topic = "listeners"
 
     def __init__(self) -> None:
-        self._sockets: list[Bound] = []
-        self._sound: dict[str, Server] = {}
-        """The services that had no condition. Their processes need no search while the host's sockets stay the same."""
+        self._sockets: frozenset[Bound] = frozenset()
+        self._acquittals: dict[str, _Acquittal] = {}
         self._found_at: dict[tuple[str, str], float] = {}
         """Since when each service has had each condition, by its id."""
 
@@ -216,9 +250,16 @@ class Listeners(HostSource):
     def _find(self, servers: Mapping[str, Server]) -> dict[str, list[Condition]]:
         ephemeral = reachability.ephemeral_ports()
         sockets = [*reachability.bound_sockets(socket.IPPROTO_TCP), *reachability.bound_sockets(socket.IPPROTO_UDP)]
-        lasting = sorted(bound for bound in sockets if not _is_for_replies(bound, ephemeral))
-        known = self._sound if lasting == self._sockets else {}
-        due = {name: server for name, server in servers.items() if server != known.get(name)}
+        lasting = frozenset(bound for bound in sockets if not _is_for_replies(bound, ephemeral))
+        have_changed = lasting != self._sockets
+        acquittals = {}
+        due = {}
+        for name, server in servers.items():
+            last = self._acquittals.get(name)
+            if last and last.holds(server, lasting, have_changed=have_changed):
+                acquittals[name] = last
+            else:
+                due[name] = server
         pids: dict[str, set[int]] = defaultdict(set)
         units = {unit for server in due.values() for unit in server.all_units}
         for cgroup, unit in cgroups.find(units).items():
@@ -231,8 +272,10 @@ class Listeners(HostSource):
                 found[name] = list(judge(server, sight, sockets, ephemeral))
                 if sight.own and not found[name]:
                     break
+            if not found[name]:
+                acquittals[name] = _acquit(server, sight, lasting)
         self._sockets = lasting
-        self._sound = {name: server for name, server in servers.items() if not found.get(name)}
+        self._acquittals = acquittals
         return found
 
 
