@@ -1,6 +1,7 @@
 """What a service's addresses report when cables go and return, on interfaces that exist only in memory (OWN-40)."""
 
 from contextlib import closing
+from copy import copy
 from ipaddress import ip_address
 from math import inf
 
@@ -61,7 +62,7 @@ def no_raw_socket():
 def host(monkeypatch):
     host = Host()
     monkeypatch.setattr(addresses, "clock", lambda: host.now)
-    monkeypatch.setattr(addresses, "Interfaces", lambda: host)
+    monkeypatch.setattr(addresses, "Interfaces", lambda: copy(host))
     monkeypatch.setattr(addresses, "AddressMonitor", lambda routing: host)
     monkeypatch.setattr(addresses, "FloatingAddress", Address)
     monkeypatch.setattr(addresses, "Arp", no_raw_socket)
@@ -99,6 +100,41 @@ def test_only_a_cable_proves_something_and_only_the_owners_harms_clients(host, p
     wait(host, 2 * RECONFIGURE_WAIT_S)
     assert (group.ruled_out, leaving(group)) == (ruled_out, [(NO_UPLINK, True)] * is_lost)
     assert (group.problem, group.interruption) == ("", "")
+
+
+def blip(host, link, up_s):
+    """Take a link's carrier away for a second, and give it back for `up_s`."""
+    host.links = {**host.links, link.index: replace(link, has_carrier=False)}
+    wait(host, 1)
+    host.links = {**host.links, link.index: link}
+    wait(host, up_s)
+
+
+@pytest.mark.parametrize("link", [BRIDGE, PORT])
+@pytest.mark.parametrize("is_owner", [True, False])
+@pytest.mark.parametrize("up_s", [1, 7])
+def test_a_carrier_that_flaps_counts_as_lost_until_it_is_steady(host, link, is_owner, up_s):
+    group = host.network.group([IP], "", lambda: None)
+    if is_owner:
+        group.add(inf)
+    for _ in range(2):
+        blip(host, link, up_s)
+        assert (group.ruled_out, leaving(group)) == ((NO_UPLINK,), [])
+    for _ in range(5):
+        blip(host, link, up_s)
+        assert (group.ruled_out, leaving(group)) == ((), [(NO_UPLINK, is_owner)])
+    # The kernel says nothing more.
+    host.now += 9 - up_s
+    host.network._step()
+    assert (group.ruled_out, leaving(group)) == ((NO_UPLINK,), [])
+
+
+def test_rare_blips_do_not_add_up(host):
+    group = host.network.group([IP], "", lambda: None)
+    for _ in range(5):
+        blip(host, PORT, 1)
+        assert (group.ruled_out, leaving(group)) == ((NO_UPLINK,), [])
+        wait(host, 8)
 
 
 def test_the_time_to_reconfigure_begins_when_the_carrier_is_back(host):

@@ -17,6 +17,7 @@ from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.core.model.reports import Exposure
 from totemd.ha.core.model.warning_kinds import NO_CARRIER, NO_UPLINK
 from totemd.ha.core.node import reporter
+from totemd.ha.runner.uplinks import STEADY_S
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -196,3 +197,29 @@ def test_without_its_own_carrier_the_owner_trusts_any_candidate_that_reports_no_
     assert run(cluster, CARRIER_WAIT_S - 1) == []
     assert run(cluster, 5) == [2] * moves
     assert (cluster.nodes[1].condition is State.RUNNING) != moves
+
+
+def flap(cluster, nodes, seconds):
+    """Have nodes report a flapping uplink, whose carrier is away every other second. Return the starts."""
+    starts = []
+    for second in range(round(seconds)):
+        for node in nodes:
+            wire(node, LOST)
+        if second % 2:
+            gone = Condition(NO_CARRIER, "", "eth1 is down", Effect.LEAVES)
+            nodes[0].probed = Observation(conditions=(*nodes[0].probed.conditions, gone))
+        starts += run(cluster, 1)
+    return starts
+
+
+def test_a_flapping_owner_waits_the_full_time_for_a_steady_standby():
+    cluster = wired(CONNECTED, CONNECTED, CONNECTED, prefer=(1, 2))
+    flapping = [cluster.nodes[1], cluster.nodes[2]]
+    assert flap(cluster, flapping, WAIT_S - 1) == []
+    assert flap(cluster, flapping, 5) == [3]
+
+
+def test_the_service_stays_if_all_nodes_flap_even_if_the_owner_says_so_first():
+    cluster = wired(CONNECTED, CONNECTED, CONNECTED)
+    assert flap(cluster, [cluster.nodes[1]], STEADY_S) == []
+    assert flap(cluster, list(cluster.nodes.values()), 3 * WAIT_S) == []

@@ -314,6 +314,17 @@ async def test_a_lost_carrier_is_left_to_the_core(lan, network, monkeypatch):
     await until(lambda: (group.interruption, group.failure, group.warnings, standby.problem), ("", "", (), ""))
 
 
+async def test_a_carrier_that_flaps_is_a_lost_uplink_also_while_it_is_there(lan, network):
+    group = added(network, HOME)
+    for _ in range(3):
+        lan.disturb("carrier")
+        await until(lambda: bool(group.interruption), True)
+        lan.repair()
+        await until(lambda: group.interruption, "")
+    assert [one.id for one in group.warnings] == [f"no-uplink:{bare(address)}" for address in HOME]
+    assert group.ruled_out == ()
+
+
 async def test_only_a_long_interruption_is_a_failure(lan, network, monkeypatch):
     monkeypatch.setattr(addresses, "RECONFIGURE_WAIT_S", 0.5)
     seen = []

@@ -15,9 +15,9 @@ from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.warning_kinds import ADDRESS_CONFLICT, NO_CARRIER, NO_UPLINK
 from totemd.ha.runner.address_removal import marker_path, read_marker, remove_floating
 from totemd.ha.runner.floating import FloatingAddress
-from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, gateways
+from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, Unusable, gateways
 from totemd.ha.runner.neighbours import Arp, Discovery
-from totemd.ha.runner.uplinks import Uplink, Wiring, no_uplink
+from totemd.ha.runner.uplinks import Flaps, Uplink, Wiring, flapping, no_uplink
 from totemd.host import netlink
 from totemd.host.addresses import AddressMonitor
 from totemd.host.clock import clock
@@ -128,7 +128,7 @@ class Network:
         floating = view.floating if view else {}
         for group in self._groups:
             is_here = any(address.packed in floating for address in group._addresses)
-            if is_here or group._added or group._stray or group.problem or not is_same_host:
+            if is_here or group._added or group._stray or group.problem or group._flapping or not is_same_host:
                 group._reconcile()
 
     def _wake(self) -> None:
@@ -275,6 +275,7 @@ class AddressGroup:
         """As in `Exposure`."""
         self._unplugged: dict[str, Link] = {}
         """By address, the interfaces that have a carrier although their uplink is lost."""
+        self._flaps = {ip: Flaps() for ip in self.ips}
         self._lacks_carrier = False
         self._added = self._stray = False
         self._deadline = -inf
@@ -372,6 +373,7 @@ class AddressGroup:
         self._unplugged = {}
         self.ruled_out = ()
         for address in self._addresses:
+            self._flaps[address.ip].expire(clock())
             try:
                 view = self._network._interfaces()
                 if self._added:
@@ -383,14 +385,22 @@ class AddressGroup:
                 link.require_carrier()
                 self._examine_uplink(address.ip, link)
             except OSError as error:
+                if isinstance(error, Unusable):
+                    self._flaps[address.ip].update(clock(), is_lost=isinstance(error, NoCarrier))
                 is_wanted = address.link and clock() < self._deadline and os.path.exists(marker_path(address.ip))
                 if SHORTAGES.explain(error) and is_wanted:
                     # This says nothing about the address, whose renewals go on.
                     self._network._reconcile_by(clock() + RETRY_S)
                 else:
                     errors.append(error)
+        for ip in self._flapping:
+            self._network._reconcile_by(self._flaps[ip].steady_at)
         self._note_errors(errors)
         self._update_warnings()
+
+    @property
+    def _flapping(self) -> list[str]:
+        return [ip for ip, flaps in self._flaps.items() if flaps.is_flapping]
 
     def _examine_uplink(self, ip: str, link: Link) -> None:
         try:
@@ -400,6 +410,10 @@ class AddressGroup:
             SHORTAGES.explain(error)
             self._network._reconciled = None
             self._network._reconcile_by(clock() + RETRY_S)
+            return
+        flaps = self._flaps[ip]
+        flaps.update(clock(), is_lost=uplink is Uplink.LOST)
+        if flaps.is_flapping:
             return
         if uplink is Uplink.LOST:
             self._unplugged[ip] = link
@@ -483,6 +497,7 @@ class AddressGroup:
             for ip, (mac, _) in self._conflicts.items()
         ]
         losses = [no_uplink(ip, link, is_owner=self._added) for ip, link in self._unplugged.items()]
+        losses += [flapping(ip, is_owner=self._added) for ip in self._flapping]
         if self.interruption and self._lacks_carrier:
             losses.append(Condition(NO_CARRIER, "", self.interruption, Effect.LEAVES))
         self.warnings = (*losses, *conflicts, *self._link_warnings)

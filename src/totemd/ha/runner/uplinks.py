@@ -9,12 +9,18 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from enum import IntEnum
 from functools import cached_property
+from math import inf
 from typing import Final
 
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.warning_kinds import NO_UPLINK
 from totemd.ha.runner.interfaces import Link
 from totemd.host import netlink
+
+FLAPS_MIN: Final = 3
+"""So many losses in a row are flapping. A link that is plugged in may bounce once."""
+STEADY_S: Final = 8.0
+"""A carrier that lasts this long ends the row. It is below `retreat.WAIT_S`, so that a short burst moves nothing."""
 
 _HARDWARE: Final = ("", "dsa", "ipoib")
 _BUNDLES: Final = ("bond", "team")
@@ -114,6 +120,39 @@ class Wiring:
             if best is Uplink.CONNECTED:
                 break
         return best
+
+
+class Flaps:
+    """Tells whether an uplink keeps coming and going."""
+
+    def __init__(self) -> None:
+        self._losses = 0
+        self._is_lost = False
+        self.steady_at = inf
+        """When the losses so far are forgotten."""
+
+    @property
+    def is_flapping(self) -> bool:
+        return self._losses >= FLAPS_MIN
+
+    def expire(self, now: float) -> None:
+        if now >= self.steady_at:
+            self._losses = 0
+            self.steady_at = inf
+
+    def update(self, now: float, *, is_lost: bool) -> None:
+        if is_lost and not self._is_lost:
+            self._losses += 1
+            self.steady_at = inf
+        elif self._is_lost and not is_lost:
+            self.steady_at = now + STEADY_S
+        self._is_lost = is_lost
+
+
+def flapping(ip: str, *, is_owner: bool) -> Condition:
+    """Return the condition of an address whose uplink flaps."""
+    evidence = f"the carrier keeps coming and going, so clients cannot rely on {ip} there"
+    return Condition(NO_UPLINK, ip, evidence, Effect.LEAVES, harms_clients=is_owner)
 
 
 def no_uplink(ip: str, link: Link, *, is_owner: bool) -> Condition:
