@@ -1,7 +1,8 @@
 """The code that `make mutate` changes, and the tests that may notice it.
 
-A module belongs here if it decides order, quorum, ownership, fencing, which disk is current, or whether a change has
-happened. Never list one that kills processes or opens the watchdog device: its mutants would run on your machine.
+A module belongs here if it decides order, quorum, ownership, fencing, which disk is current, whether a change has
+happened, or whether health reports an outage. Never list one that kills processes or opens the watchdog device: its
+mutants would run on your machine.
 """
 
 from functools import cache
@@ -91,19 +92,23 @@ CORES = {
     "ha": Core(
         "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py"
         " ha/storage/counters.py ha/runner/watches/stall_watch.py node/going.py client/_contending.py",
-        "ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
+        "ha/core ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
         " admin/test_admin_service_nodes.py diagnosis/test_health_services.py firewall",
         "client/test_client_election.py",
     ),
-    "sources": Core("ha/runner/sources", "ha/test_ha_sources.py ha/test_ha_probing.py ha/test_ha_stalls.py"),
+    "sources": Core("ha/runner/sources", "ha/test_ha_sources.py ha"),
     "units": Core(
         "ha/runner/scope.py ha/runner/patience.py",
         "ha/test_ha_scope.py ha/test_ha_unit_waits.py ha/test_ha_inventory.py ha/test_ha_stop_order.py",
     ),
     "forecast": Core(
         "ha/forecast",
-        "ha/core ha/test_ha_move_commands.py diagnosis/test_health_services.py diagnosis/test_health_witness.py"
-        " admin/test_admin_service_nodes.py",
+        "ha/core ha/test_ha_move_commands.py diagnosis/test_health*.py admin/test_admin_service_nodes.py",
+    ),
+    "diagnosis": Core(
+        "diagnosis/causes.py diagnosis/explanation.py diagnosis/hindsight.py diagnosis/health/*checks.py"
+        " diagnosis/health/model.py diagnosis/health/registry.py",
+        "diagnosis alerts/test_alerts_sequences.py ha/core",
     ),
     "drbd": Core("ha/storage/drbd", "ha/test_*drbd*.py sim/test_*drbd*.py", "ha/test_ha_drbd_store.py"),
 }
@@ -115,7 +120,7 @@ def matching(root: Path, patterns: str, names: str) -> list[Path]:
     for pattern in patterns.split():
         for path in sorted(root.glob(pattern)):
             files += sorted(path.rglob(names)) if path.is_dir() else [path]
-    return files
+    return list(dict.fromkeys(files))
 
 
 def basic_test_files(patterns: str, *, realtime: bool) -> list[str]:
