@@ -7,8 +7,9 @@ import pytest
 
 from markers import slow
 from totemd.client.records import HistoryEvent, PathEvidence, decode_link_matrix
+from totemd.diagnosis.causes import current_state
 from totemd.diagnosis.explanation import explain
-from totemd.diagnosis.hindsight import revisions
+from totemd.diagnosis.hindsight import revised_sentences, revisions
 from totemd.node.links import reachability
 from totemd.node.paths.prober import REPLIES_PER_S
 from totemd.node.paths.sightings import Anomaly
@@ -282,6 +283,46 @@ def test_no_guess_outlasts_the_evidence_about_the_host(without_node_3, departure
         if departure.endswith("silent"):
             (incident,) = group_by_incident((left,), nodes, revisions(now, nodes, (left,)))
             assert incident.now_known == (found.sentence,) * (evidence in up)
+
+
+@pytest.mark.parametrize(
+    ("evidence", "after_silence", "after_crash", "after_leaving"),
+    [
+        ({}, "silence", "crash", "left"),
+        ({"host": False}, "silence", "crash.host_down", "left"),
+        ({"host": False, "unicast": False}, "silence", "crash.host_down", "silence"),
+        ({"host": True}, "daemon_silent", "crash", "left"),
+        ({"host": True, "unicast": False}, "hang", "hang", "hang"),
+        ({"answers_tcp": True, "unicast": False}, "daemon_silent", "crash", "left"),
+        ({"host": True, "port_closed": True}, "crash", "crash", "left"),
+        ({"port_closed": True}, "silence", "crash", "left"),
+        ({"heard_ago_s": 0.0}, "unknown", "unknown", "unknown"),
+        ({"heard_ago_s": 7200.0}, "silence", "crash", "left"),
+    ],
+)
+def test_what_the_probes_make_of_a_departure(evidence, after_silence, after_crash, after_leaving):
+    states = [current_state(PathEvidence(3, how, 7200.0, **evidence), None) for how in ("silent", "crashed", "left")]
+    assert states == [after_silence, after_crash, after_leaving]
+
+
+@pytest.mark.parametrize("gap_s", [20.0, 2 * 3600.0, 30 * 3600.0])
+def test_each_of_two_departures_is_revised_by_its_own_host(without_node_3, gap_s):
+    status, nodes = without_node_3
+    nodes = (*nodes, replace(nodes[2], nodeid=4, name="n4"))
+    events = [
+        HistoryEvent(1, nodeid, nodeid * gap_s, "membership", (nodeid,), "", {"left": {"silent": [nodeid]}})
+        for nodeid in (3, 4)
+    ]
+    evidence = {"": {"host": False}, "hang": {"host": True}, "crash": {"host": True, "port_closed": True}}
+    for codes in product(evidence, repeat=2):
+        known = dict(zip((3, 4), codes, strict=True))
+        paths = [PathEvidence(nodeid, "silent", gap_s, unicast=False, **evidence[known[nodeid]]) for nodeid in known]
+        revised = revisions(replace(status, paths=tuple(paths)), nodes, events)
+        expected = [(nodeid, nodeid, code) for nodeid, code in known.items() if code]
+        assert sorted((one.number, one.nodeid, one.code) for one in revised) == expected
+        for event in events:
+            assert len(revised_sentences(revised, [event])) == bool(known[event.number])
+            assert revised_sentences(revised, [replace(event, node=2)]) == ()
 
 
 def test_a_closed_port_stays_known_between_the_rare_replies_of_its_host():

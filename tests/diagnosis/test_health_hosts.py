@@ -1,6 +1,7 @@
 """The health checks of latency, mounts and hosts, on prepared reports."""
 
 from dataclasses import replace
+from random import Random
 
 import pytest
 
@@ -14,13 +15,14 @@ from totemd.client.records import (
     NeighbourFault,
     UnitFacts,
 )
-from totemd.diagnosis.finding import found, passed
+from totemd.diagnosis.finding import Outcome, found, passed
 from totemd.diagnosis.health.host_checks import MOUNT_UNIT
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import concerns, evaluate
 from totemd.files.core.survey import Flood, Mount
 from totemd.presentation.findings import explanations
 from worlds.noting import HistoryWorld
+from worlds.warned_services import some
 
 GIB = 2**30
 HOST = HostFacts(2, 100.0, GIB, GIB // 2, short_of_cpu=False)
@@ -88,6 +90,37 @@ def mount(state, startup="enabled", unit="running"):
 )
 def test_reports(problems, given, expected):
     assert problems(**given) == expected
+
+
+FAULTS = {
+    "restart": {"faults": (FileFault("from_a_later_release", "/x"),)},
+    "host_resources.memory": {"memory_available_bytes": 2**20},
+    "host_resources.log": {"log_error": "cannot open"},
+    "connections.denied": {"refused_client": "agent"},
+    "web_certificate": {"web_certificate_s": -7200.0},
+}
+HOST_CHECKS = {code.partition(".")[0] for code in FAULTS}
+
+
+def test_each_host_answers_for_its_own_faults_and_only_while_its_report_is_recent():
+    draw = Random(1)
+    status, nodes = HistoryWorld().seen(1)
+    works = passed("works")
+    for _ in range(150):
+        hosts, expected, is_complete = [], set(), True
+        for nodeid in (1, 2, 3):
+            codes = some(draw, FAULTS)
+            facts = replace(HOST, **{key: value for code in codes for key, value in FAULTS[code].items()})
+            age_s, silent_s = draw.choice([(0.0, None), (7200.0, None), (9.9, 1.0), (10.0, 1.0), (7200.0, 7000.0)])
+            hosts.append(HostReport(nodeid, age_s, silent_s, facts))
+            if silent_s is None or age_s < 10:
+                expected |= {(code, (nodeid,)) for code in codes}
+            else:
+                is_complete = False
+        results = evaluate(Measured(0.0, status, nodes, (), works, works, hosts=tuple(hosts)))
+        results = [each for each in results if each.check in HOST_CHECKS]
+        assert {(each.code, each.nodes) for each in results if each.failed} == expected
+        assert {each.outcome is Outcome.UNKNOWN for each in results if not each.failed} <= {not is_complete}
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ import pytest
 from markers import slow
 from mutations import Mutation, planted
 from totemd.diagnosis.health import service_checks
+from totemd.ha.forecast.results import Move, Overcommitment
 from totemd.ha.status import Overview
 from totemd.record import replace
 from worlds.warned_services import NODES, SERVICES, service_with, some, warning
@@ -108,3 +109,18 @@ def test_each_open_warning_is_named_once_with_its_service_and_node(seed):
 def test_the_generator_notices_a_planted_fault(function, old, new):
     with planted(Mutation("", function, old, new, ())), pytest.raises(AssertionError):
         play(0)
+
+
+def test_each_waiting_service_names_the_end_of_its_own_chain():
+    chains = {"a": "b", "b": "c", "c": "", "d": "e", "e": "removed", "x": "y", "y": "x"}
+    waiting = {name: service_with(name, {1: []}, (), "waiting") for name in chains}
+    services = tuple(replace(waiting[name], waits_for=(other,) if other else ()) for name, other in chains.items())
+    needed = {one.service: one.facts.get("needed") for one in service_checks.running(Overview(services, False, (), {}))}
+    assert needed == {"a": "c", "b": "c", "c": None, "d": "e", "e": None, "x": "y", "y": "x"}
+
+
+def test_each_node_that_lacks_memory_has_its_own_cure():
+    short = [Overcommitment(count + 1, 9, 4, 5, "", (Move("web", 7), Move("db", 8))[:count]) for count in range(3)]
+    results = service_checks.failover(Overview((), False, (), {}, overcommitted=tuple(short)))
+    cures = [(one.nodes, one.facts["cure"].code) for one in results]
+    assert cures == [((1,), "step.add_memory"), ((2,), "step.relieve"), ((3,), "step.rebalance")]

@@ -1,6 +1,7 @@
 """What health, why, doctor, alerts and metrics say in each state of a witness."""
 
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
@@ -8,6 +9,7 @@ from totemd.alerts.problems import inhibited, is_local, problems
 from totemd.client.records import FileFault, HostFacts, HostReport, Votes, WitnessStatus
 from totemd.diagnosis.doctor.cluster import check_health
 from totemd.diagnosis.finding import Outcome, passed
+from totemd.diagnosis.health import checks
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import diagnose, evaluate
@@ -148,3 +150,28 @@ def test_nothing_suggests_losing_data_while_the_witness_sees_the_other_node(memb
 
     assert suggests_loss(sees_peer=False)
     assert not suggests_loss(sees_peer=True)
+
+
+@pytest.mark.parametrize("votes", [(1, 1), (1, 1, 1), (3, 1, 1), (1, 1, 1, 1, 1), (2, 2, 1, 1, 1, 1, 1)], ids=str)
+def test_without_a_witness_the_margin_counts_absent_nodes_and_failing_disks(votes):
+    members = tuple(replace(STATUS.members[0], nodeid=nodeid, votes=own) for nodeid, own in enumerate(votes, 1))
+    host = HostFacts(1, 0.0, 1, None, faults=(FileFault("state_read_only", "/x"),))
+    for absent, failing in product((0, 1), ((), (1,), (2,), (1, 2))):
+        expected = sum(votes) + absent
+        status = replace(STATUS, members=members, votes=Votes(expected, expected, sum(votes), expected // 2 + 1))
+        hosts = tuple(HostReport(nodeid, 0.0, None, host) for nodeid in failing)
+        result = checks.quorum_margin(Measured(0.0, status, NODES, (), PASSED, PASSED, hosts=hosts))
+        sound = [member.votes for member in members if member.nodeid not in failing]
+        if 2 * (sum(votes) - max(votes)) <= expected:
+            assert result.outcome is (Outcome.FAILED if absent else Outcome.NOT_APPLICABLE)
+        elif 2 * (sum(sound) - max(sound)) <= expected:
+            assert (result.code, result.nodes) == ("quorum_margin.disk", failing)
+        else:
+            assert result.outcome is Outcome.PASSED
+
+
+@pytest.mark.parametrize("holder", [1, 2])
+def test_the_margin_names_the_node_that_is_behind(holder):
+    state = measured(replace(READY, state="holding" if holder == 1 else "stale", holder=holder))
+    result = checks.quorum_margin(state)
+    assert (result.code, result.facts["behind"]) == ("quorum_margin.behind", (3 - holder,))

@@ -18,9 +18,10 @@ def reported(life, faults=()):
     return HostFacts(1, 0.0, 1, None, faults=faults, conditions=decode_events(sent))
 
 
-def named(cluster, check, hosts, *, has_history=True):
+def named(cluster, check, hosts, *, has_history=True, later_s=0.0):
     events = decode_events(as_sent({"events": [*map(history_map, cluster.events(1))]})) if has_history else ()
-    return {each.nodes[0] for each in ring_problems(*cluster.seen(1), events, 0.0, hosts) if each.check == check}
+    now = cluster.lives[1].node.now + later_s
+    return {each.nodes[0] for each in ring_problems(*cluster.seen(1), events, now, hosts) if each.check == check}
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 15))])
@@ -39,6 +40,7 @@ def test_a_disk_is_named_while_it_is_full(seed):
         cluster.run(3.0)
         hosts = {nodeid: reported(life) for nodeid, life in cluster.lives.items() if life.alive}
         assert named(cluster, "state_disk", hosts) == named(cluster, "state_disk", hosts, has_history=False) == full
+        assert named(cluster, "state_disk", hosts, later_s=random.choice((2, 30)) * 3600.0) == full
 
 
 def test_the_fault_of_a_member_that_sends_no_report_ends_with_its_daemon():

@@ -2,6 +2,7 @@
 
 import threading
 from collections import Counter
+from math import inf
 
 import pytest
 import trio
@@ -10,12 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from watching import Watching, watched
 
+from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.observation import CLEAR
 from totemd.ha.runner.hazards import all_hazards
 from totemd.ha.runner.sources import source as source_module
-from totemd.ha.runner.sources.scheduler import GATHER_S, Scheduler
-from totemd.ha.runner.sources.source import HostSource, ServiceSource
+from totemd.ha.runner.sources.scheduler import GATHER_S, RETRY_S, Scheduler
+from totemd.ha.runner.sources.source import Exposed, HostSource, ServiceSource
 from totemd.limits import SERVICES_MAX
 from totemd.ownership.states import State
 
@@ -214,6 +216,151 @@ def test_a_thousand_services_cost_a_host_wide_source_few_calls_and_two_tasks(sta
         assert not any(service.changes for service in services)
 
     simulate(story)
+
+
+class Clocked(ServiceSource):
+    """Finds one condition at once, or raises `error`."""
+
+    topic = "clock"
+
+    def __init__(self, **settings):
+        self.error = None
+        self.times = []
+        vars(self).update(settings)
+
+    async def examine(self, service):
+        self.times.append(trio.current_time())
+        if self.error:
+            raise self.error
+        return [Condition("cause", service.name, "it is so")]
+
+
+@pytest.mark.parametrize(
+    ("settings", "times"),
+    [
+        ({}, [0, 5, 7, 12]),
+        ({"follows_changes": False}, [0, 5, 10]),
+        ({"interval_s": inf}, [0, 7]),
+        ({"interval_s": 7200, "error": OSError()}, [RETRY_S * count for count in range(14)]),
+    ],
+)
+def test_a_source_runs_after_its_pause_after_a_change_and_soon_after_a_failure(settings, times):
+    async def story(tasks):
+        source = Clocked(**settings)
+        watching = Watching(tasks, source, watched())
+        await trio.sleep(3)
+        watching.change()
+        await trio.sleep(4)
+        if not source.error:
+            watching.change(state=State.RUNNING)
+        await trio.sleep(6.5)
+        watching.board.close()
+        watching.change(state=State.STARTING)
+        source.wake()
+        source.restart()
+        await source.wait_for_look()
+        assert trio.current_time() == 13.5
+        await trio.sleep(7200)
+        assert source.times == times
+        assert (watching.seen, watching.changes) == (CLEAR, 0 if source.error else 1)
+
+    simulate(story)
+
+
+@pytest.mark.parametrize("error", [OSError("no disk"), MemoryError(), OperatorError("no agent"), KeyError("bug")])
+def test_a_result_without_a_pause_holds_for_hours_and_lapses_each_time_that_a_look_fails(error):
+    async def story(tasks):
+        source = Clocked(interval_s=inf)
+        watching = Watching(tasks, source, watched())
+        for _ in range(2):
+            await trio.sleep(5 * 3600)
+            source.error = error
+            source.wake()
+            await trio.sleep(59.5)
+            assert ids(watching) == ["cause:web"]
+            await trio.sleep(1)
+            [unknown] = watching.seen.conditions
+            assert (unknown.id, unknown.effect, unknown.is_certain) == ("unwatched:clock", Effect.WARNS, False)
+            assert unknown.evidence.endswith(str(error) or "MemoryError")
+            source.error = None
+        assert {"Traceback" in complaint for complaint in watching.complaints} == {isinstance(error, KeyError)}
+
+    simulate(story)
+
+
+def test_the_caller_of_show_is_not_told_of_its_own_change_but_of_each_later_one():
+    async def story(tasks):
+        source = OfService()
+        source.awaited_s = 10
+        source.causes = {"web"}
+        watching = Watching(tasks, source, watched())
+        assert (watching.seen.is_pending, watching.changes) == (True, 0)
+        await source.wait_for_look()
+        assert (ids(watching), watching.changes) == (["cause:web"], 1)
+        source.restart()
+        assert (watching.seen.is_pending, watching.changes) == (True, 2)
+        await trio.sleep(1.5)
+        watching.change(state=State.STOPPING)
+        assert (watching.seen, watching.changes) == (CLEAR, 3)
+        calls = len(source.calls)
+        await trio.sleep(7200)
+        assert len(source.calls) == calls
+
+    simulate(story)
+
+
+def test_a_wait_for_a_look_ends_with_the_service_or_with_the_time_of_a_result():
+    async def story(tasks):
+        source = OfService()
+        source.mood = "hangs"
+        watching = Watching(tasks, source, watched())
+        await source.wait_for_look()
+        assert trio.current_time() == source.valid_s
+        async with trio.open_nursery() as callers:
+            for _ in range(2):
+                callers.start_soon(source.wait_for_look)
+            await trio.sleep(1)
+            watching.board.close()
+        assert trio.current_time() == source.valid_s + 1
+
+    simulate(story)
+
+
+def test_a_new_service_is_examined_by_itself_and_the_standbys_in_turn():
+    async def story(tasks):
+        source = OfHost()
+        source.standbys_max = 1
+        scheduler = Scheduler(tasks, pytest.fail)
+        scheduler.add(source)
+        for name, state in (("a", State.RUNNING), ("b", State.STOPPED)):
+            Watching(tasks, None, watched(name=name, state=state), scheduler)
+        await trio.sleep(2)
+        Watching(tasks, None, watched(name="c", state=State.UNKNOWN), scheduler)
+        await trio.sleep(3.9)
+        assert source.calls == [["a", "b"], ["c"]]
+        await trio.sleep(13)
+        assert source.calls[2:] == [["a", "b"], ["a", "c"], ["a", "b"]]
+
+    simulate(story)
+
+
+def test_each_service_gets_its_own_instance_of_a_class_of_source():
+    async def story(tasks):
+        scheduler = Scheduler(tasks, pytest.fail)
+        scheduler.add(Clocked)
+        services = [Watching(tasks, None, watched(name=name), scheduler) for name in NAMES]
+        await trio.sleep(1)
+        assert list(map(ids, services)) == [["cause:a"], ["cause:b"]]
+
+    simulate(story)
+
+
+def test_only_a_change_of_the_exposure_is_told():
+    told = []
+    exposed = Exposed(lambda: told.append(exposed.exposure.memory_mib))
+    for memory_mib in (0, 5, 5, 3):
+        exposed.update(memory_mib=memory_mib)
+    assert told == [5, 3]
 
 
 def test_hung_disks_take_no_thread_from_another_source(monkeypatch):
