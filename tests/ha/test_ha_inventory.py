@@ -278,6 +278,21 @@ async def test_a_unit_passes_to_another_service_only_after_its_stop(crowd, taker
     assert (scope(taker).awaited, crowd.guarded()[unit]) == ({}, taker)
 
 
+async def test_an_unreadable_definition_ends_when_a_valid_one_lists_its_unit(crowd):
+    """OWN-38. The other hosts know only the valid one."""
+    crowd.answers.set()
+    crowd.subscribe("ab")
+    await crowd.finish()
+    giver, taker = crowd.subscribers.values()
+    giver.is_stopping = False
+    giver.started_units = ("a.service",)
+    taker.resources = giver.resources
+    crowd.inventory.set_definitions({"b": Definition(taker.resources)})
+    crowd.inventory.set_unreadable({"a"})
+    await crowd.finish()
+    assert taker.rescoped.call_args.args[0].awaited == {"a.service": "a"}
+
+
 async def test_the_wait_for_a_unit_begins_and_ends_without_other_news(crowd, autojump_clock, virtual_time):
     """OWN-38. Two services pull in one unit, and the one that has it is removed."""
     definitions = {name: Definition(Resources((f"{name}.service",))) for name in "ab"}

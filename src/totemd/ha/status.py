@@ -552,7 +552,7 @@ class View(Cluster):
             return State.STOPPED, STATES[State.STOPPED] + (copies and f", but {copies}")
         if placement.standing.blame and placement.standing.is_suspended and placement.definition.started:
             return State.FAILED, why_suspended(name, placement.standing.blame, self.label)
-        if copies:
+        if copies := self.why_preceded(name) or copies:
             return State.WAITING, f"the service cannot start while {copies}"
         if self.in_maintenance(name):
             scope = "" if self.snapshot.policy.maintenance else f" {name}"
@@ -617,6 +617,8 @@ class View(Cluster):
         awaits_answer = (
             placement.sightings.unobserved and placement.eligibility.observation(found.owner.nodeid).is_absent
         )
+        if found.state == State.STARTING and (predecessor := self.why_preceded(name)):
+            return State.WAITING, f"the service cannot start while {predecessor}"
         if found.state == State.STARTING and (placement.sightings.strays or awaits_answer):
             return State.WAITING, f"the service cannot start while {self.why_held_back(name)}"
         if found.state == State.FAILED and not self.in_maintenance(name):
@@ -656,7 +658,7 @@ class View(Cluster):
                 f"{gone}, and there is no automatic takeover because {cause}; "
                 f"if {owner} is powered off, run `totemctl service takeover {name}`"
             )
-        if self.snapshot.definitions[name].started and (copies := self.why_held_back(name)):
+        if self.snapshot.definitions[name].started and (copies := self.why_preceded(name) or self.why_held_back(name)):
             return State.WAITING, f"{gone}, and the service cannot start while {copies}"
         if self.snapshot.definitions[name].started and not self.placement(name).eligibility.candidates:
             return State.FAILED, f"{gone}, and no other node can run the service ({problems(nodes)})"

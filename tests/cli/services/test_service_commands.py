@@ -182,6 +182,20 @@ def test_a_blocked_service_moves_only_after_its_owner_is_gone_and_that_is_confir
     assert site.active() == ["ling"]
 
 
+def test_a_renamed_service_waits_for_the_takeover_of_its_former_name(site):
+    site.changes(ADD)
+    site.hake.faults.add("hangs")
+    site.ctl("service move web ling", 1)
+    site.hake.halt()
+    site.wait_for("the last attempt to stop the service")
+    site.ctl("files mv /totemd-services/definitions/web /totemd-services/definitions/shop")
+    site.wait_for("totemctl service takeover web`")
+    site.ctl("service takeover web", 1)
+    assert not site.active()
+    assert site.changes("service takeover web --yes")
+    site.wait_for('"running"')
+
+
 @pytest.mark.slow
 def test_maintenance_refuses_changes_and_leaves_a_lost_owner_to_the_administrator(site):
     site.changes(ADD)

@@ -110,15 +110,20 @@ def acknowledge(arguments: Namespace) -> int:
 def takeover(arguments: Namespace) -> int:
     """Run `totemctl service takeover`."""
     with open_session(arguments) as session:
-        service = find_service(session.services.view(), arguments.name)
+        view = session.services.view()
+    # A service whose definition was deleted may still have an owner.
+    held = view.held(arguments.name)
+    if held is None:
+        find_service(view, arguments.name)
+        return _run(arguments, services.take_over_service, nodeid=0)
+    node = view.label(held.owner.nodeid)
     risk = (
-        f"if {service.name} still runs on {service.node}, "
+        f"if {arguments.name} still runs on {node}, "
         "a takeover makes it run on two nodes, which can destroy shared data"
     )
-    question = f"Warning: {risk}. Is {service.node} powered off? [y/N] "
-    if service.nodeid and not (arguments.yes or ask_yes_no(question)):
-        raise CommandError(f"nothing was changed: {risk}. Make sure that {service.node} is off, then add --yes")
-    return _run(arguments, services.take_over_service, nodeid=service.nodeid or 0)
+    if not (arguments.yes or ask_yes_no(f"Warning: {risk}. Is {node} powered off? [y/N] ")):
+        raise CommandError(f"nothing was changed: {risk}. Make sure that {node} is off, then add --yes")
+    return _run(arguments, services.take_over_service, nodeid=held.owner.nodeid)
 
 
 def accept_data_loss(arguments: Namespace) -> int:

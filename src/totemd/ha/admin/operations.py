@@ -453,7 +453,11 @@ class Admin:
             # OWN-24: an agent may still be running.
             return {path: replace(released, fencer=found.fencer, fencer_s=found.fencer_s)}
 
-        return Operation(bool(self._access.write(decide)), partial(why_pending, name, 0))
+        def pending(view: View) -> str:
+            # The record of a deleted service can still hold up its successor (OWN-41).
+            return why_pending(name, 0, view) if name in view.names else ""
+
+        return Operation(bool(self._access.write(decide)), pending)
 
     def drain(self, nodeid: NodeId, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
         """Move all services off a node, and keep them off. Raise Refused if a service could run nowhere else.

@@ -159,6 +159,17 @@ class Cluster:
             f"`totemctl service acknowledge {name} {ids}`"
         )
 
+    def why_preceded(self, name: str) -> str:
+        """Say which other service may still have the service's units or addresses (OWN-41); empty if none."""
+        for other, record in self.placement(name).predecessors.items():
+            where = self.label(record.owner.nodeid)
+            text = f"{other}, whose definition has changed or is gone, may have its units or addresses on {where}"
+            if record.owner.nodeid in self.present.values():
+                return text
+            if self.ring.quorum_overlap or not record.terms.allows_takeover:
+                return f"{text}; if {where} is powered off, run `totemctl service takeover {other}`"
+        return ""
+
     # The standbys
 
     def observation(self, placement: Placement, nodeid: NodeId) -> Observation:

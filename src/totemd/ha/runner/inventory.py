@@ -355,9 +355,12 @@ class Inventory:
         """Return what a subscriber consists of on a host where it is stopped; None if it has been removed."""
         if name in self._definitions:
             return self._definitions[name].resources
-        if name in (self._unreadable or ()):
-            return self._subscribers[name].resources
-        return None
+        if name not in (self._unreadable or ()):
+            return None
+        resources = self._subscribers[name].resources
+        parts = resources.exclusive
+        is_displaced = any(parts & other.resources.exclusive for other in self._definitions.values())
+        return None if is_displaced else resources
 
     def _is_ending(self, name: str) -> bool:
         subscriber = self._subscribers[name]

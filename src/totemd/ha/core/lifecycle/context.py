@@ -9,6 +9,7 @@ from totemd.ha.core.lifecycle.examination import Examination
 from totemd.ha.core.lifecycle.failback import Failback
 from totemd.ha.core.lifecycle.legacy import Legacy
 from totemd.ha.core.lifecycle.requests import Requests
+from totemd.ha.core.lifecycle.succession import Succession
 from totemd.ha.core.local.following import FollowedCheck
 from totemd.ha.core.local.incidents import Incidents
 from totemd.ha.core.local.local_copy import LocalCopy
@@ -73,6 +74,8 @@ class Context:
         """Whether it does run here."""
         self.examination = Examination(self.nodeid, self.timer)
         """Whether the other nodes have looked for their copies. New units or addresses get a new one."""
+        self.succession = Succession(process.me, self.timer)
+        """Whether no other service still has its units or addresses. Each revision gets a new one."""
         self.incidents = Incidents(self.timer)
         self.followed = FollowedCheck(self.timer)
         self.failback = Failback(self.nodeid, self.timer)
@@ -162,11 +165,16 @@ class Context:
         return nodeid not in (0, self.nodeid)
 
     @property
+    def is_examined(self) -> bool:
+        """Whether both waits before the first start of its units and addresses are over (OWN-12, OWN-41)."""
+        return self.examination.complete and self.succession.is_over
+
+    @property
     def is_stopped_elsewhere(self) -> bool:
         """Whether a start here would add no copy to those that other nodes may have (OWN-12, OWN-33)."""
         # A restart in place adds none.
         is_in_doubt = self.placement.sightings.unobserved and not self.copy.has_started
-        return self.examination.complete and not self.placement.sightings.strays and not is_in_doubt
+        return self.is_examined and not self.placement.sightings.strays and not is_in_doubt
 
     @property
     def is_pinned(self) -> bool:

@@ -82,6 +82,8 @@ def _progress(context: Context) -> tuple[State, str]:
             return State.STOPPING, copy.stop_reason
         case State.ASSIGNED if not context.examination.complete:
             return State.STARTING, "the other nodes have yet to look for their own copies of the service"
+        case State.ASSIGNED if not context.succession.is_over:
+            return State.STARTING, "another service may still have some of its units or addresses"
         case _:
             return State.STARTING, copy.why_starting()
 
@@ -103,7 +105,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         last.followed_by(me, terms, reason[:REASON_LENGTH_MAX]),
         state=state.value,
         request=request,
-        examined=context.definition.revision if context.examination.complete else last.examined,
+        examined=context.definition.revision if context.is_examined else last.examined,
         boot_id=context.process.boot_id,
         blame=blame.as_owner(context),
         escapes=risks.escapes,

@@ -34,6 +34,11 @@ def _may_have_copy(context: Context) -> bool:
     return _is_unobserved(context) or _awaits_unit(context)
 
 
+def _restrains_older_runners(context: Context) -> bool:
+    """Return whether to report stray parts for the sake of runners that do not wait for a predecessor (OWN-41)."""
+    return not context.succession.is_over and context.placement.has_heedless_runners
+
+
 def may_give_up(context: Context) -> bool:
     """Return whether the service is absent here, or other nodes know that it may not be (OWN-33)."""
     placement = context.placement
@@ -75,10 +80,11 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
     if power_fenced and context.nodeid in context.placement.switchable:
         conditions = [one for one in conditions if not (one.is_warning and is_lifted_by_fencing(one))]
     bar = bar_among(conditions)
+    is_stray = may_have_copy or not (is_accounted_for or context.ownership.may_inherit(now))
     entry = Fitness(
         context.name,
         context.definition.revision,
-        stray=may_have_copy or not (is_accounted_for or context.ownership.may_inherit(now)),
+        stray=is_stray or _restrains_older_runners(context),
         failures=len(context.incidents.failures),
         last_failure=context.incidents.last_cause,
         units=workload.units,

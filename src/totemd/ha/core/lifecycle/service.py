@@ -12,6 +12,7 @@ from totemd.ha.core.lifecycle.inheritance import adoption_wait, inherit
 from totemd.ha.core.lifecycle.late_stop import LateStop
 from totemd.ha.core.lifecycle.leaving import Leaving
 from totemd.ha.core.lifecycle.operation import Operation
+from totemd.ha.core.lifecycle.succession import Succession
 from totemd.ha.core.lifecycle.waits import Wait
 from totemd.ha.core.local.situation import Process, Situation
 from totemd.ha.core.local.stalls import Partner
@@ -93,12 +94,17 @@ class Service:
         context = self._context
         old = context.definition
         context.definition = definition
+        is_back = context.removed and not removed
         context.removed = removed
         if definition.request != old.request:
             context.requests.note_arrival(now)
             context.incidents.reset()
-        if not same_resources(old.resources, definition.resources):
+        has_new_parts = not same_resources(old.resources, definition.resources)
+        if has_new_parts:
             context.examination = Examination(context.nodeid, context.timer)
+        # This node may have missed the definitions in between, in which another service had the parts.
+        if has_new_parts or is_back or definition.revision != old.revision:
+            context.succession = Succession(context.process.me, context.timer)
         if definition != old:
             context.workload.configure(definition)
         self.wake()
@@ -115,6 +121,7 @@ class Service:
         ownership = self.ownership
         was_overdue = now >= ownership.stop_at
         has_news = ownership.polled(lease, sent_at, now)
+        has_news |= self._context.succession.polled(lease, sent_at, now)
         self._late_stop.note_reply()
         can_report_late_stop = lease.quorate and self._late_stop.is_unreported
         if has_news or was_overdue or can_report_late_stop:
@@ -163,7 +170,7 @@ class Service:
 
     def is_bystander(self, lease: LeaseState) -> bool:
         """Return whether this node knows no part of the service here, and no cause to claim it or to fence for it."""
-        if self.is_engaged:
+        if self.is_engaged or not self._context.succession.is_over:
             return False
         held = self._context.held_record
         if held is None:
@@ -222,6 +229,7 @@ class Service:
         context.followed.update(context.workload.check_result)
         if situation.lease.quorate:
             self._late_stop.report()
+        context.succession.step(context.placement.predecessors)
         self._candidacy.review(situation)
         self._leaving.review(situation)
         self._operation.review()

@@ -7,6 +7,7 @@ from enum import StrEnum
 from ipaddress import ip_address, ip_interface, ip_network
 from typing import Final
 from urllib.parse import urlsplit
+from zlib import crc32
 
 from totemd.documents import InvalidDocument
 from totemd.ha.core.model.memory import MEMORY_MAX_MIB
@@ -97,6 +98,11 @@ class Resources:
     def exclusive(self) -> set[str]:
         """The unit names and IP addresses, none of which may belong to a second service."""
         return {*self.units, *(str(ip_interface(address).ip) for address in self.addresses)}
+
+    @property
+    def checksum(self) -> int:
+        """Identifies the units and addresses in an owner record."""
+        return crc32(" ".join((*self.units, *self.addresses)).encode())
 
 
 def same_resources(old: Resources, new: Resources) -> bool:

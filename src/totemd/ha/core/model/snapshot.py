@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from copy import copy
+from functools import cached_property
 from typing import TypeAlias
 
 from totemd.documents import InvalidDocument, decode
@@ -12,6 +13,7 @@ from totemd.ha.core.model.reports import Amendment, DeviceReport, Fitness, NodeR
 from totemd.ids import NodeId
 from totemd.limits import SERVICES_MAX
 from totemd.ownership.rules import OwnerRecord
+from totemd.ownership.states import State
 from totemd.record import replace
 
 Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
@@ -136,6 +138,26 @@ class Snapshot:
         elif isinstance(document, FenceDevice):
             self.fence_devices[int(name)] = document
         return ""
+
+    @cached_property
+    def unexplained_owners(self) -> dict[str, OwnerRecord]:
+        """The held records whose owner may have other units or addresses than the service's definition (OWN-41)."""
+        held = {name: record for name, record in self.owners.items() if record.owner.instance}
+        return {name: record for name, record in held.items() if not self._explains(name, record)}
+
+    def _explains(self, name: str, record: OwnerRecord) -> bool:
+        definition = self.definitions.get(name)
+        if definition is None:
+            return False
+        if record.ran_with.parts:
+            is_same = record.ran_with.parts == definition.resources.checksum
+            if record.state == State.RUNNING:
+                return is_same
+            if record.state in (State.STOPPING, State.BLOCKED) and not is_same:
+                return False
+        # A runner reports on a revision only after it has stopped the parts of earlier ones.
+        entry = self.fitness.get(record.owner.nodeid, {}).get(name)
+        return entry is not None and entry.revision == definition.revision
 
     def reports_on(self, name: str) -> list[Fitness]:
         """Return what each node has last reported about a service, however long ago."""

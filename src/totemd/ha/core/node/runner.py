@@ -119,7 +119,7 @@ class Runner:
                 self.awake[name] = self.services[name]
         affected = self._affected(before, snapshot)
         for name, service in self.services.items():
-            removed = f"{DEFINITIONS}/{name}" not in snapshot.versions
+            removed = _is_removed(snapshot, service)
             if (name in affected and name not in added) or removed != service.removed:
                 # After a faulty edit, a service keeps its last valid definition.
                 service.define(snapshot.definitions.get(name, service.definition), now, removed=removed)
@@ -159,6 +159,9 @@ class Runner:
         ) or old.reports.keys() != new.reports.keys():
             return self.services
         names = _differing(old.definitions, new.definitions) | _differing(old.owners, new.owners)
+        successors = {name for name, service in self.services.items() if service.placement.predecessors}
+        if successors and old.unexplained_owners != new.unexplained_owners:
+            names |= successors
         for nodeid, report in new.reports.items():
             if report is not old.reports[nodeid]:
                 if replace(report, services=(), edition=0) != replace(old.reports[nodeid], services=(), edition=0):
@@ -382,6 +385,15 @@ class Runner:
         # If the device rejects a new timeout, the previous one still protects the services that it suffices for.
         is_fed = not error or (self._watchdog_s and not self._host.feed_watchdog(self._watchdog_s))
         return replace(situation, watchdog_s=self._watchdog_s if is_fed else 0, watchdog_error=error)
+
+
+def _is_removed(snapshot: Snapshot, service: Service) -> bool:
+    """The last valid definition stands in for an invalid one, but not against another service's valid one (OWN-38)."""
+    if service.name in snapshot.definitions:
+        return False
+    if f"{DEFINITIONS}/{service.name}" not in snapshot.versions:
+        return True
+    return any(map(snapshot.user_of, service.definition.resources.exclusive))
 
 
 def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> set[str]:

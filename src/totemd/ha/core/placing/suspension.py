@@ -9,7 +9,6 @@ blocked, and is suspended if its host is lost for another reason.
 """
 
 from collections.abc import Callable, Mapping
-from zlib import crc32
 
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.ports import Workload
@@ -21,8 +20,7 @@ from totemd.record import replace
 
 def setup_of(workload: Workload) -> Setup:
     """Return what this host has started."""
-    parts = " ".join((*workload.resources.units, *workload.resources.addresses))
-    return Setup(crc32(parts.encode()), workload.started_versions)
+    return Setup(workload.resources.checksum, workload.started_versions)
 
 
 def has_run(stored: OwnerRecord | None, setup: Setup) -> bool:
