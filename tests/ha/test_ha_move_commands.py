@@ -252,3 +252,43 @@ def test_only_a_forecast_waits_for_a_store_that_hangs(monkeypatch, is_forecast):
     view = admin.view_for_forecast() if is_forecast else admin.view()
     assert view.absent_stores == ({2} if is_forecast else set())
     assert (clock.now < 0.25) != is_forecast
+
+
+def gather(files, monkeypatch, after):
+    """Give node 1 services that prefer node 2, and let each stop as soon as its move is requested."""
+    files.contents = {path: (1, data) for path, data in service_files(2, 2 * len(after)).items()}
+    names = [f"app{2 * number:04}" for number in range(len(after))]
+    for name, needed in zip(names, after, strict=True):
+        files.edit(Definition, f"{DEFINITIONS}/{name}", prefer=(2,), after=tuple(names[one] for one in needed))
+    change = files.change
+
+    def change_and_stop(steps):
+        for name in names:
+            if any(step["path"] == f"{DEFINITIONS}/{name}" for step in steps):
+                files.edit(OwnerRecord, f"{OWNERS}/{name}", state="stopping")
+        change(steps)
+        return sum(version for version, _ in files.contents.values())
+
+    files.change = change_and_stop
+    files.await_stores = lambda: None
+    monkeypatch.setattr(operations, "try_guests", lambda *args: {})
+    return names
+
+
+@pytest.mark.parametrize("writes_max", [1, 2])
+@pytest.mark.parametrize("after", [[(), (0,), (1,), (2,)], [(1,), (2,), (3,), ()], [(2,), (), (1,), (0, 1)]])
+def test_a_rebalance_in_several_transactions_does_not_hold_up_its_own_moves(
+    admin, files, monkeypatch, after, writes_max
+):
+    names = gather(files, monkeypatch, after)
+    monkeypatch.setattr(access, "WRITES_MAX", writes_max)
+    admin.rebalance()
+    assert {files.view().snapshot.definitions[name].target for name in names} == {2}
+
+
+def test_a_rebalance_stops_no_services_that_would_wait_for_each_other(admin, files, monkeypatch):
+    gather(files, monkeypatch, [(1,), (0,)])
+    before = dict(files.contents)
+    with pytest.raises(Refused) as refusal:
+        admin.rebalance()
+    assert (refusal.value.code, files.contents) == ("invalid", before)

@@ -23,7 +23,7 @@ from totemd.ha.admin.defining import Proposal, submit
 from totemd.ha.admin.file_plan import FilePlan, FileProposal
 from totemd.ha.admin.inquiry import assess_all, try_guests
 from totemd.ha.admin.moves import PlannedMove
-from totemd.ha.admin.order import check_startable, check_unneeded
+from totemd.ha.admin.order import check_startable, check_unneeded, dependents_first
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.requests import (
     changeable,
@@ -380,14 +380,17 @@ class Admin:
         plan = tuple(moves.forecast(view, name, to, answers.get(name, {}), manner) for name, to in destinations.items())
         if manner is Manner.LIVE:
             moves.check_live(plan)
+        # A service cannot be asked to move once one that it needs has begun to, in an earlier transaction.
+        by_name = {move.name: move for move in plan}
+        ordered = [by_name[name] for name in dependents_first(view, by_name)]
         if dry_run:
-            changes = self._access.rehearse(partial(_requests_for_rebalance, plan, manner))
+            changes = self._access.rehearse(partial(_requests_for_rebalance, ordered, manner))
             return Operation(changes, plan=plan)
 
         versions: dict[str, int] = {}
         # A transaction has room for a few hundred services.
         for _ in plan:
-            remaining = [move for move in plan if move.name not in versions]
+            remaining = [move for move in ordered if move.name not in versions]
             if not remaining:
                 break
             version = self._access.write(partial(_requests_for_rebalance, remaining, manner))

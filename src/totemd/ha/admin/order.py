@@ -1,6 +1,7 @@
 """What the order between services (`Definition.after`) means for an administrator's requests. No IO."""
 
 from collections.abc import Collection
+from graphlib import CycleError, TopologicalSorter
 
 from totemd.client.errors import Refused
 from totemd.ha.core.model.definitions import Definition
@@ -25,6 +26,20 @@ def check_acyclic(view: View, name: str, new: Definition) -> None:
 def dependents(view: View, name: str) -> list[str]:
     """Return the services that start after the service `name`."""
     return sorted(other for other, one in view.snapshot.definitions.items() if name in one.after and other != name)
+
+
+def dependents_first(view: View, names: Collection[str]) -> list[str]:
+    """Return the services so that each precedes those that it starts after. Raise Refused if there is a cycle."""
+    sorter = TopologicalSorter[str](dict.fromkeys(names, ()))
+    for name in names:
+        for needed in view.snapshot.definitions[name].after:
+            if needed in names:
+                sorter.add(needed, name)
+    try:
+        return list(sorter.static_order())
+    except CycleError as error:
+        cycle = " after ".join(error.args[1])
+        raise Refused("invalid", f"--after makes a cycle, in which no service could start again: {cycle}") from None
 
 
 def check_unneeded(view: View, name: str, leaving: Collection[str] = ()) -> None:
