@@ -16,7 +16,8 @@ from totemd.diagnosis.names import names_of
 from totemd.ha.core.model.paths import NODES
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.snapshot import Snapshot
-from totemd.ha.status import Replica, View
+from totemd.ha.forecast.voters import Replica
+from totemd.ha.status import View
 from totemd.naming import abbreviated
 from totemd.presentation.findings import explanation_lines, explanations, health_report
 from totemd.web.service_table import service_table

@@ -69,7 +69,9 @@ class Cluster:
         nodes = [
             SimpleNamespace(nodeid=nodeid, name=name, address="", links=(), votes=1) for nodeid, name in NAMES.items()
         ]
-        ring = SimpleNamespace(nodeid=1, members=nodes, quorate=True, quorum_overlap="", witness=None)
+        ring = SimpleNamespace(
+            provider="corosync_votequorum", nodeid=1, members=nodes, quorate=True, quorum_overlap="", witness=None
+        )
         ring.cluster_version = ClusterVersion.of([ProgramVersion(2, "ling", "totemd", self.version, is_present=True)])
         ring.votes = Votes(3, 3, 3, 2)
         replicas = [Replica(nodeid, True) for nodeid in (1, 2, 3)]

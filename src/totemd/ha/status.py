@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import cached_property
 from typing import Final
 
-from totemd.client.records import Node, Status, WitnessStatus, sees_peer
+from totemd.client.records import sees_peer
 from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests
 from totemd.ha.core.model.conditions import Condition, Effect
@@ -17,7 +17,6 @@ from totemd.ha.core.model.observation import (
 )
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
-from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.layout import Destination, partners_of
@@ -31,7 +30,6 @@ from totemd.ha.forecast.memory import overcommitted_now, shortage_in
 from totemd.ha.forecast.prediction import forecast, obstacle_without
 from totemd.ha.forecast.results import Event, Fate, Forecast, MemoryShortage, Obstacle, Overcommitment, ServiceForecast
 from totemd.ha.forecast.takeover import ESCAPING, RETURNING, UNFENCED_CAUSE, why_not_freed
-from totemd.ha.forecast.voters import Replica
 from totemd.ha.logs import decode_log, log_path
 from totemd.ids import NodeId
 from totemd.naming import NAMES_MAX, abbreviated, join_texts, phrase
@@ -221,25 +219,18 @@ class Overview:
 class View(Cluster):
     """Derives the status of each highly available service from the shared files, ring membership and quorum."""
 
-    def __init__(
-        self,
-        snapshot: Snapshot,
-        ring: Status,
-        nodes: Sequence[Node],
-        present: Mapping[str, NodeId],
-        read_only: str,
-        replicas: Sequence[Replica] = (),
-        logs: Mapping[str, bytes] | None = None,
-        entries: Iterable[bytes] = (),
-        witness_views: Mapping[NodeId, WitnessStatus] | None = None,
-    ) -> None:
-        """`logs` holds the failure logs by path, and `witness_views` are those of the other members."""
-        super().__init__(snapshot, ring, nodes, present, read_only, replicas, entries, witness_views)
-        self._logs = logs or {}
-        self._node_rows: dict[str, tuple[NodeFitness, ...]] = {}
-        self._forecasts: dict[tuple[NodeId, Event], Forecast] = {}
-        self._fates: dict[NodeId, dict[str, ServiceForecast]] = {}
+    @cached_property
+    def _node_rows(self) -> dict[str, tuple[NodeFitness, ...]]:
+        return {}
+
+    @cached_property
+    def _forecasts(self) -> dict[tuple[NodeId, Event], Forecast]:
+        return {}
+
+    @cached_property
+    def _fates(self) -> dict[NodeId, dict[str, ServiceForecast]]:
         """The services in the forecast of each node's failure, by name."""
+        return {}
 
     def with_definitions(self, definitions: Mapping[str, Definition]) -> "View":
         """Return a copy of this view with only these services, for checks and placement."""
@@ -507,7 +498,7 @@ class View(Cluster):
         has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
         is_starting = found and found.owner.nodeid == nodeid and found.state in (State.STARTING, State.WAITING)
         awaits_command = definition.supervision.check_command and (is_starting or report.check_fails)
-        log = decode_log(self._logs.get(log_path(name, nodeid), b"")) if has_failed or awaits_command else ()
+        log = decode_log(self.logs.get(log_path(name, nodeid), b"")) if has_failed or awaits_command else ()
         return NodeFitness(
             nodeid,
             self.label(nodeid),

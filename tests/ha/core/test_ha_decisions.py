@@ -35,7 +35,8 @@ from totemd.ha.core.node.reporter import REPORT_BYTES_MAX
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.ports import Purpose
-from totemd.ha.status import Replica, View
+from totemd.ha.forecast.voters import Replica
+from totemd.ha.status import View
 from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.ownership.migration import Transfer
 from totemd.ownership.rules import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation

@@ -15,7 +15,7 @@ from markers import slow
 from totemd import __version__
 from totemd.client._decoding import decode
 from totemd.client.records import Node as KnownNode
-from totemd.client.records import Status
+from totemd.client.records import Status, Votes
 from totemd.documents import encode
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Fencing, Policy, Resources
@@ -306,6 +306,15 @@ def test_nothing_is_foreseen_to_move_for_a_drain_that_cannot_be_written():
     view = large_view(3, 3)
     view = View(view.snapshot, view.ring, view.nodes, view.present, "no majority", [Replica(1, True)])
     assert [row.outcome for row in view.forecast(1, Event.DRAIN).services] == [Fate.STAYS]
+
+
+@pytest.mark.parametrize(("nodes", "is_kept"), [(1, False), (3, True)])
+def test_without_a_quorum_provider_no_votes_are_counted(nodes, is_kept):
+    view = large_view(nodes, 1)
+    ring = replace(view.ring, provider=None, votes=Votes(0, 0, 0, 0))
+    quorum = View(view.snapshot, ring, view.nodes, view.present, "").forecast(1).quorum
+    assert quorum.kept == is_kept
+    assert "0" not in quorum.text
 
 
 def gathered(draw):

@@ -32,7 +32,8 @@ from totemd.ha.core.model.observation import (
 )
 from totemd.ha.core.model.paths import NODES
 from totemd.ha.core.model.reports import Caveat
-from totemd.ha.status import Replica, View
+from totemd.ha.forecast.voters import Replica
+from totemd.ha.status import View
 from totemd.ownership.states import State
 from totemd.record import replace
 

@@ -118,8 +118,7 @@ def takeover(arguments: Namespace) -> int:
         return _run(arguments, services.take_over_service, nodeid=0)
     node = view.label(held.owner.nodeid)
     risk = (
-        f"if {arguments.name} still runs on {node}, "
-        "a takeover makes it run on two nodes, which can destroy shared data"
+        f"if {arguments.name} still runs on {node}, a takeover makes it run on two nodes, which can destroy shared data"
     )
     if not (arguments.yes or ask_yes_no(f"Warning: {risk}. Is {node} powered off? [y/N] ")):
         raise CommandError(f"nothing was changed: {risk}. Make sure that {node} is off, then add --yes")

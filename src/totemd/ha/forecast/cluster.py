@@ -35,9 +35,11 @@ class Cluster:
         present: Mapping[str, NodeId],
         read_only: str,
         replicas: Sequence[Replica] = (),
+        logs: Mapping[str, bytes] | None = None,
         entries: Iterable[bytes] = (),
         witness_views: Mapping[NodeId, WitnessStatus] | None = None,
     ) -> None:
+        """`witness_views` are those of the other members."""
         self.snapshot = snapshot
         self.ring = ring
         self.nodes = nodes
@@ -45,6 +47,8 @@ class Cluster:
         """The node of each connected runner, by the runner's id."""
         self.read_only = read_only
         """Why the shared files cannot be written; empty if they can."""
+        self.logs = logs or {}
+        """The failure logs, by path."""
         self.entries = tuple(entries)
         """The runners' entries in the member records."""
         self.announced = Signals(present, self.entries)

@@ -52,6 +52,9 @@ class Voters:
         if not ring.quorate:
             return QuorumForecast(False, left, needed, False, "there is no quorum")
         has_members = any(member.nodeid not in lost for member in ring.members)
+        if ring.provider is None:
+            text = "quorum is kept, because there is no quorum provider" if has_members else "no node is left"
+            return QuorumForecast(has_members, left, needed, False, text)
         if has_members and left >= needed:
             return QuorumForecast(True, left, needed, False, f"quorum is kept ({self._tally(left)})")
         voter = self._witness_voter(lost)
@@ -150,7 +153,7 @@ class Voters:
         if not quorum.kept:
             is_by_design = not ring.witness and ring.votes.expected - self._votes_of([nodeid]) < ring.votes.quorum
             return Obstacle("voters" if is_by_design else "votes", f"{without} {quorum.text}")
-        files = self.files_without([nodeid])
+        files = self.after_failure(nodeid)
         if not files.writable:
             is_by_design = len(self._replicas) == 2 and not ring.witness
             return Obstacle("voters" if is_by_design else "replicas", f"{without} {files.text}")
