@@ -1517,7 +1517,7 @@ MUTATIONS = (
     _ownership(
         "a first start does not wait for a slow runner (OWN-12)",
         Context.is_stopped_elsewhere,
-        "self.examination.complete and ",
+        "self.is_examined and ",
         "",
         "slow-runner",
     ),
