@@ -321,7 +321,7 @@ async def test_the_stop_on_a_stalled_disk_is_a_kill(host, nursery, autojump_cloc
     workload = SystemdWorkload("data", definition, facilities, None)
     workload._parts.presence.observe = AsyncMock(return_value=present("/srv is still mounted"))
     workload._parts.units.supervised.kill_soon = lambda: True
-    workload.condition = State.RUNNING
+    workload.state = State.RUNNING
     # Only the watch for stalls learns of the disk.
     monkeypatch.setattr(stall_watch, "resources_of", lambda _: ["r0"])
     workload._observer.stalls.concerns = lambda _: True
@@ -343,12 +343,12 @@ async def test_the_stop_on_a_stalled_disk_is_a_kill(host, nursery, autojump_cloc
         await workload._overseer._judge(
             monitor.Findings(Scope(), {}), Mock(failure=""), responds=True, is_overdue=False
         )
-        assert (workload.condition, workload.detail, workload.abandoned) == (State.FAILED, OWN, True)
+        assert (workload.state, workload.detail, workload.abandoned) == (State.FAILED, OWN, True)
         workload.stop(Purpose.MOVE)
     assert facilities.kill.called
     with trio.fail_after(definition.terms.stop_s + 5):
         await workload._stop()
-    assert (workload.condition, workload.detail) == (State.BLOCKED, f"{OWN}, and /srv is still mounted")
+    assert (workload.state, workload.detail) == (State.BLOCKED, f"{OWN}, and /srv is still mounted")
 
 
 @pytest.mark.trio

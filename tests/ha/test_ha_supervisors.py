@@ -543,12 +543,12 @@ def test_a_container_that_stops_cleanly_is_not_killed(host):
     assert host.calls("docker") == ["--host=unix:///run/docker.sock stop -- web"]
 
 
-@pytest.mark.parametrize("condition", [State.STOPPING, State.STOPPED])
-def test_a_lookalike_is_reported_from_the_moment_that_the_service_has_stopped(host, condition):
+@pytest.mark.parametrize("state", [State.STOPPING, State.STOPPED])
+def test_a_lookalike_is_reported_from_the_moment_that_the_service_has_stopped(host, state):
     supervised = host.manage(unit_of("docker run -d --restart always app:1"))
     unnamed_container(host, "calm_bohr")
     workload = SystemdWorkload("app", Definition(Resources()), Mock(scheduler=Scheduler(None, print)), None)
     workload._parts.units.supervised = supervised
     workload._observer.seen = trio.run(supervised.observe)
-    workload.condition = condition
-    assert workload.observation.suggests_copy == (condition is State.STOPPED)
+    workload.state = state
+    assert workload.observation.suggests_copy == (state is State.STOPPED)

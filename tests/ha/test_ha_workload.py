@@ -94,7 +94,7 @@ class Host:
         workload.rescoped(scope)
         self._tasks.start_soon(workload.run)
         await trio.sleep(2)
-        assert workload.condition is State.STOPPED
+        assert workload.state is State.STOPPED
         return workload
 
 
@@ -125,7 +125,7 @@ async def start(workload, left_s):
 async def test_nothing_starts_after_the_deadline(host, autojump_clock, left_s, state):
     workload = await host.manage("web.socket")
     await start(workload, left_s)
-    assert workload.condition is state
+    assert workload.state is state
     assert bool(host.systemd.started) == host_files.ServiceFiles("web").owner.exists() == (state is State.RUNNING)
 
 
@@ -136,7 +136,7 @@ async def test_a_renewal_that_comes_too_late_kills(host, autojump_clock, wait_s,
     await trio.sleep(wait_s)
     workload.expire_at(trio.current_time() + 10)
     await trio.sleep(1)
-    assert workload.condition is state
+    assert workload.state is state
     assert bool(host.killed) == (state is State.FAILED)
 
 
@@ -157,10 +157,10 @@ async def test_a_file_system_that_breaks_fails_the_service(host, autojump_clock,
     monkeypatch.setattr(table, "read", lambda *_: [])
     workload = await host.manage("srv.mount")
     await start(workload, 60)
-    assert workload.condition is State.RUNNING
+    assert workload.state is State.RUNNING
     faults.append("it has shut down")
     await trio.sleep(2 * mount_watch.POLL_S)
-    assert (workload.condition, workload.detail) == (State.FAILED, faults[-1])
+    assert (workload.state, workload.detail) == (State.FAILED, faults[-1])
 
 
 async def test_a_standby_whose_drbd_has_never_been_examined_is_not_ready(host, autojump_clock, monkeypatch):

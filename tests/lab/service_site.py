@@ -88,7 +88,7 @@ class FakeWorkload:
         self.faults, self.resources, self.publish_log = faults, definition.resources, publish_log
         self.follows = definition.follow
         self.wanted, self.token, self.stops = False, 0, 0
-        self.condition = State.STRAY if "active" in faults else State.STOPPED
+        self.state = State.STRAY if "active" in faults else State.STOPPED
         self.update()
 
     def update(self):
@@ -100,17 +100,17 @@ class FakeWorkload:
         if self.is_migrating:
             self._copy_memory()
         elif self.wanted and "crashes" in self.faults:
-            if self.condition is not State.FAILED:
+            if self.state is not State.FAILED:
                 self.publish_log([f"journal line {number} \x1b[2J" for number in range(50)])
-            self.condition = State.FAILED
+            self.state = State.FAILED
         elif self.wanted and "slow" not in self.faults:
-            self.condition = State.PAUSED if "paused" in self.faults else State.RUNNING
-        elif not self.wanted and self.condition not in (State.STOPPED, State.STRAY, State.HALTED):
-            self.condition = State.BLOCKED if "hangs" in self.faults else State.STOPPED
+            self.state = State.PAUSED if "paused" in self.faults else State.RUNNING
+        elif not self.wanted and self.state not in (State.STOPPED, State.STRAY, State.HALTED):
+            self.state = State.BLOCKED if "hangs" in self.faults else State.STOPPED
 
     @property
     def observation(self):
-        parts = self.probed if self.condition is State.STOPPED else present("a unit is active")
+        parts = self.probed if self.state is State.STOPPED else present("a unit is active")
         return combine(
             parts, unable(self.problem), Observation(conditions=tuple(map(as_condition, self.warnings)), max_age_s=60)
         )
@@ -118,10 +118,10 @@ class FakeWorkload:
     @property
     def is_settled(self):
         goal = State.RUNNING if self.wanted else State.STOPPED
-        return self.condition is goal and not (self.faults or self.seen_faults)
+        return self.state is goal and not (self.faults or self.seen_faults)
 
     def start(self, token):
-        self.condition, self.wanted, self.token = State.STARTING, True, token
+        self.state, self.wanted, self.token = State.STARTING, True, token
         self.transfer = Transfer(pause_s=0.25)
 
     def migrate(self, target):
@@ -134,17 +134,17 @@ class FakeWorkload:
 
     def _copy_memory(self):
         if self.is_interrupted or "no port" in self.faults:
-            self.condition = State.HALTED
+            self.state = State.HALTED
             self.detail = "no port is free"
             self.transfer = Transfer(is_impossible=not self.is_interrupted)
         elif "busy" in self.faults:
             self.transfer = Transfer(Progress(Phase.COPYING, 1024, 100 + int(clock()) % 100, 80, 30))
         else:
-            self.condition = State.STOPPED
-        self.is_migrating = self.condition is State.STOPPING
+            self.state = State.STOPPED
+        self.is_migrating = self.state is State.STOPPING
 
     def stop(self, purpose):
-        self.condition, self.wanted, self.stops = State.STOPPING, False, self.stops + 1
+        self.state, self.wanted, self.stops = State.STOPPING, False, self.stops + 1
         self.stop_ends_by = clock() + 3600
 
     def configure(self, definition):
@@ -274,7 +274,7 @@ class Site:
     def active(self, name="web"):
         """Return the nodes on which the service's units are not stopped."""
         found = {host.node.name: host.workloads.get(name) for host in self.hosts}
-        return [node for node, workload in found.items() if workload and workload.condition is not State.STOPPED]
+        return [node for node, workload in found.items() if workload and workload.state is not State.STOPPED]
 
 
 @contextmanager

@@ -56,7 +56,7 @@ class Site(RunnerWorld):
         return self.warnings[name, nodeid].difference(self.snapshot.definitions[name].acknowledged)
 
     def runs_on(self, name):
-        return [nodeid for nodeid in NODES if self.nodes[nodeid].workloads[name].condition is State.RUNNING]
+        return [nodeid for nodeid in NODES if self.nodes[nodeid].workloads[name].state is State.RUNNING]
 
 
 def draw_faults(site, draw):

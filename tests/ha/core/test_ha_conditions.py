@@ -106,4 +106,4 @@ def test_an_obstacle_to_a_start_leaves_a_running_service_alone(effect, settings)
     cluster, owner = running(**settings)
     owner.probed = unheard_of(effect)
     assert cluster.run(3 * FAILBACK_S) == []
-    assert owner.condition is State.RUNNING
+    assert owner.state is State.RUNNING

@@ -56,7 +56,7 @@ class Workload:
     abandoned = is_slow = killed = False
     is_excused = lacks_mount = False
     started_versions = ()
-    condition = State.STOPPED
+    state = State.STOPPED
     deadline = inf
     stop_ends_by = 1e9
     start_timeouts_s = 0
@@ -67,14 +67,14 @@ class Workload:
 
     def __setattr__(self, key, value):
         super().__setattr__(key, value)
-        if key in ("condition", "problem", "unconfirmed", "warnings", "units", "check_result", "probed", "lacks_mount"):
+        if key in ("state", "problem", "unconfirmed", "warnings", "units", "check_result", "probed", "lacks_mount"):
             self.node.runner.workload_changed(self.name)
 
     @property
     def observation(self):
-        if self.condition is State.UNKNOWN:
+        if self.state is State.UNKNOWN:
             return UNEXAMINED
-        parts = CLEAR if self.condition is State.STOPPED else present(self.detail)
+        parts = CLEAR if self.state is State.STOPPED else present(self.detail)
         if self.unconfirmed:
             parts = unseen(self.unconfirmed, parts)
         warnings = Observation(conditions=tuple(map(as_condition, self.warnings)))
@@ -84,13 +84,13 @@ class Workload:
         self.definition = definition
 
     def start(self, token):
-        if self.condition is State.STOPPED:
+        if self.state is State.STOPPED:
             self.node.cluster.starts.append(self.node.nodeid)
-        self.condition, self.token = State.RUNNING, token
+        self.state, self.token = State.RUNNING, token
 
     def stop(self, purpose):
         self.purpose = purpose
-        self.condition = State.STOPPING if self.is_slow else State.STOPPED
+        self.state = State.STOPPING if self.is_slow else State.STOPPED
 
     def kill(self):
         self.killed = True
@@ -99,7 +99,7 @@ class Workload:
         self.deadline = inf if deadline is None else deadline
 
     def close(self):
-        assert self.condition is State.STOPPED
+        assert self.state is State.STOPPED
 
 
 class Node(Workload):
@@ -219,7 +219,7 @@ def test_a_failing_service_is_restarted_once_and_then_moved_until_the_failures_e
     cluster = RunnerWorld(prefer=(3, 1), allow=(2, 3), failback=True)
     for _ in range(2):
         assert cluster.run() == [3]
-        cluster.nodes[3].condition = State.FAILED
+        cluster.nodes[3].state = State.FAILED
     assert cluster.run() + cluster.run(FAILURE_EXPIRY_S - 10) == [2]
     assert cluster.run(FAILBACK_S) + cluster.run(15) == [3]
 
@@ -229,7 +229,7 @@ def test_a_service_that_has_failed_on_every_node_is_retried_soon(allow):
     cluster = RunnerWorld(allow=allow)
     for nodeid in sorted(allow * 2):
         assert cluster.run() == [nodeid]
-        cluster.nodes[nodeid].condition = State.FAILED
+        cluster.nodes[nodeid].state = State.FAILED
     assert cluster.run() + cluster.run(LAST_RESORT_S / 2) == []
     assert cluster.run(LAST_RESORT_S) == [allow[0]]
 
@@ -250,11 +250,11 @@ def test_a_new_runner_adopts_a_frozen_service_and_sets_a_deadline_before_it_ends
     cluster.put(POLICY, encode(Policy(maintenance=True)))
     cluster.run()
     owner, token = cluster.nodes[1], cluster.nodes[1].token
-    owner.condition = State.STRAY
+    owner.state = State.STRAY
     owner.restart()
     assert (cluster.run(), owner.deadline, Snapshot(cluster.files).owners["web"].state) == ([], inf, "running")
     cluster.put(POLICY, encode(Policy()))
-    assert (cluster.run(), owner.condition, owner.token) == ([], State.RUNNING, token)
+    assert (cluster.run(), owner.state, owner.token) == ([], State.RUNNING, token)
     assert owner.deadline_at_write < inf
 
 
@@ -265,15 +265,15 @@ def test_a_stop_goes_on_when_the_runner_restarts_during_maintenance(restarts):
     owner, token = cluster.nodes[1], cluster.nodes[1].token
     owner.is_slow = True
     for maintenance in (False, *[True] * restarts):
-        owner.condition = State.STRAY
+        owner.state = State.STRAY
         owner.restart()
         cluster.run()
         cluster.put(POLICY, encode(Policy(maintenance=True)))
         cluster.run()
-        assert owner.condition is State.STOPPING, maintenance
+        assert owner.state is State.STOPPING, maintenance
     cluster.put(POLICY, encode(Policy()))
-    assert (cluster.run(), owner.condition) == ([], State.STOPPING)
-    owner.condition = State.STOPPED
+    assert (cluster.run(), owner.state) == ([], State.STOPPING)
+    owner.state = State.STOPPED
     assert cluster.run() == [1]
     assert owner.token > token
 
@@ -283,10 +283,10 @@ def test_a_new_runner_stops_what_its_predecessor_left_and_starts_it_with_a_new_t
     cluster = RunnerWorld()
     cluster.run()
     owner, token = cluster.nodes[1], cluster.nodes[1].token
-    owner.condition, cluster.overlap = State.UNKNOWN, overlap
+    owner.state, cluster.overlap = State.UNKNOWN, overlap
     owner.restart()
     cluster.run()
-    owner.condition = State.STRAY
+    owner.state = State.STRAY
     assert cluster.run() == [1]
     assert owner.token > token
 
@@ -312,7 +312,7 @@ def test_a_stop_has_the_purpose_of_its_cause(cause, purpose):
     if cause.endswith("drain"):
         cluster.put(POLICY, encode(Policy(drained=(1,))))
     if cause in ("failure", "sick drain"):
-        owner.condition = State.FAILED
+        owner.state = State.FAILED
     if cause == "quorum":
         owner.term = ""
     cluster.run(10)
@@ -330,7 +330,7 @@ def test_a_faulty_edit_stops_nothing(path):
     cluster = RunnerWorld()
     cluster.run()
     cluster.put(path, b"{")
-    assert (cluster.run(), cluster.nodes[1].condition) == ([], State.RUNNING)
+    assert (cluster.run(), cluster.nodes[1].state) == ([], State.RUNNING)
 
 
 def test_a_stopped_service_of_a_lost_owner_is_released_after_the_takeover_wait():
@@ -349,7 +349,7 @@ def test_a_timeout_that_the_watchdog_rejects_fails_only_the_service_that_needs_i
     cluster.run()
     owner.feed_watchdog = lambda timeout_s: "too short" if timeout_s == 3 else ""
     cluster.put(f"{DEFINITIONS}/db", encode(Definition(Resources(("b.service",)), Terms(watchdog_s=3))))
-    assert (cluster.run(), owner.condition) == ([], State.RUNNING)
+    assert (cluster.run(), owner.state) == ([], State.RUNNING)
     assert [one.last_failure for one in Snapshot(cluster.files).reports[1].services] == ["", "too short"]
 
 
@@ -381,9 +381,9 @@ def test_a_move_waits_briefly_for_a_target_that_the_owner_has_not_seen_yet(unsee
 
 def test_a_pause_and_an_unconfirmed_state_are_published_and_are_no_failures():
     cluster, owner = running()
-    owner.condition = State.PAUSED
+    owner.state = State.PAUSED
     assert (cluster.run(100), cluster.record.state, cluster.record.reason) == ([], "waiting", "details")
-    owner.condition, owner.unconfirmed = State.RUNNING, "no answer"
+    owner.state, owner.unconfirmed = State.RUNNING, "no answer"
     assert (cluster.run(100), cluster.record.state, cluster.record.reason) == ([], "unknown", "no answer")
     owner.unconfirmed = ""
     assert (cluster.run(), cluster.record.state, [event for event, _ in owner.notes]) == ([], "running", ["started"])
@@ -391,14 +391,14 @@ def test_a_pause_and_an_unconfirmed_state_are_published_and_are_no_failures():
 
 def test_a_paused_service_stops_without_quorum():
     cluster, owner = running()
-    owner.condition, owner.term = State.PAUSED, ""
-    assert (cluster.run(3.1), owner.condition) == ([], State.STOPPED)
+    owner.state, owner.term = State.PAUSED, ""
+    assert (cluster.run(3.1), owner.state) == ([], State.STOPPED)
 
 
 @pytest.mark.parametrize(("allow", "successor"), [((), 2), ((1, 3), 3), ((1,), 1)])
 def test_an_abandoned_service_moves_at_once_if_it_can(allow, successor):
     cluster, owner = running(allow=allow)
-    owner.abandoned, owner.condition = True, State.FAILED
+    owner.abandoned, owner.state = True, State.FAILED
     assert cluster.run(0.5) == [successor]
     assert (cluster.placement.eligibility.obstacle(1), cluster.placement.sightings.fitness[1].failures) == ("", 0)
 
@@ -407,7 +407,7 @@ def test_a_failure_for_want_of_the_shared_mount_is_not_counted():
     cluster, owner = running()
     owner.is_excused = True
     for _ in range(3):
-        owner.condition = State.FAILED
+        owner.state = State.FAILED
         assert cluster.run() == [1]
     assert cluster.placement.sightings.fitness[1].failures == 0
 
@@ -416,7 +416,7 @@ def test_the_return_of_the_shared_mount_forgives_only_the_failures_without_it():
     cluster, owner = running()
     for lacks_mount, successor in ((False, 1), (True, 2)):
         owner.lacks_mount = lacks_mount
-        owner.condition = State.FAILED
+        owner.state = State.FAILED
         assert cluster.run() == [successor]
     assert cluster.placement.sightings.fitness[1].failures == 2
     owner.lacks_mount = False
@@ -426,7 +426,7 @@ def test_the_return_of_the_shared_mount_forgives_only_the_failures_without_it():
 
 def test_an_abandoned_service_returns_if_no_candidate_takes_it():
     cluster, owner = running(allow=(1, 2))
-    owner.abandoned, owner.condition, cluster.nodes[2].has_store = True, State.FAILED, False
+    owner.abandoned, owner.state, cluster.nodes[2].has_store = True, State.FAILED, False
     assert (cluster.run(LAST_RESORT_S - 1), cluster.run(5)) == ([], [1])
 
 
@@ -479,31 +479,31 @@ def test_a_late_stop_is_not_reported_to_a_daemon_that_hangs(monkeypatch):
 def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_add(after_reboot):
     cluster = RunnerWorld(revision=1)
     standby = cluster.nodes[2]
-    standby.condition = State.STRAY
-    assert (cluster.run(), standby.condition, cluster.placement.sightings.fitness[2].warnings) == (
+    standby.state = State.STRAY
+    assert (cluster.run(), standby.state, cluster.placement.sightings.fitness[2].warnings) == (
         [1],
         State.STOPPED,
         (),
     )
     if after_reboot:
         standby.restart()
-    standby.condition = State.STRAY
-    assert (cluster.run(STRAY_WARNING_S), standby.condition) == ([], State.STOPPED)
+    standby.state = State.STRAY
+    assert (cluster.run(STRAY_WARNING_S), standby.state) == ([], State.STOPPED)
     assert standby.notes[-1] == ("stopped", "the service was started outside the cluster's control (details)")
     assert [one.id for one in cluster.placement.sightings.fitness[2].warnings] == ["stray:web"]
     cluster.run(STRAY_WARNING_S / 10)
     assert cluster.placement.sightings.fitness[2].warnings == ()
 
 
-@pytest.mark.parametrize("condition", [State.STOPPING, State.BLOCKED])
-def test_a_slow_stop_ends_with_a_kill_at_the_deadline_and_beside_an_owner(condition):
+@pytest.mark.parametrize("state", [State.STOPPING, State.BLOCKED])
+def test_a_slow_stop_ends_with_a_kill_at_the_deadline_and_beside_an_owner(state):
     cluster, owner = running()
     standby = cluster.nodes[2]
     owner.is_slow = standby.is_slow = True
-    standby.condition, owner.term = State.STRAY, ""
+    standby.state, owner.term = State.STRAY, ""
     for node in (standby, owner):
         cluster.run(2)
-        node.condition = condition
+        node.state = state
         assert not node.killed
         cluster.run(0.48)
         assert node.killed
@@ -547,7 +547,7 @@ def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(se
 @pytest.mark.parametrize("absent_stores", [(), (2,), (1,)])
 def test_a_late_write_is_called_a_failure_only_without_the_owners_store(absent_stores):
     cluster, owner = running(3)
-    owner.store_hangs, owner.condition = True, State.PAUSED
+    owner.store_hangs, owner.state = True, State.PAUSED
     cluster.run(2.5)
     ring = MagicMock(members=(), quorum_overlap="not examined", witness=None, votes=Votes(3, 3, 3, 2))
     replicas = [Replica(nodeid=nodeid, here=nodeid not in absent_stores) for nodeid in cluster.nodes]
@@ -559,17 +559,17 @@ def test_a_late_write_is_called_a_failure_only_without_the_owners_store(absent_s
 @pytest.mark.parametrize(("has_store", "hangs"), [(False, False), (False, True), (True, True)])
 def test_a_dead_service_leaves_an_owner_without_a_store_and_the_others_stay(has_store, hangs):
     cluster, owner = running(3)
-    owner.has_store, owner.store_hangs, owner.condition = has_store, hangs, State.PAUSED
+    owner.has_store, owner.store_hangs, owner.state = has_store, hangs, State.PAUSED
     assert (cluster.run(2.5), cluster.placement.standing.signalled_state) == ([], "waiting")
-    owner.condition = State.FAILED
+    owner.state = State.FAILED
     assert (cluster.run(60), cluster.placement.standing.signalled_state) == ([1], "running")
-    owner.is_slow, owner.condition = True, State.FAILED
+    owner.is_slow, owner.state = True, State.FAILED
     assert (cluster.run(60), cluster.placement.standing.signalled_state) == ([], "stopping")
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     assert cluster.run(0.5) == [2]
     owner.has_store, owner.store_hangs = True, False
     assert (cluster.run(), owner.runner.entry()) == ([], as_entry(owner.me.instance, {}))
-    assert [one.condition.value for one in owner.workloads.values()] == ["stopped", "running", "running"]
+    assert [one.state.value for one in owner.workloads.values()] == ["stopped", "running", "running"]
 
 
 @pytest.mark.parametrize("hangs", [False, True])
@@ -587,7 +587,7 @@ def test_a_signal_that_lingers_does_not_release_a_later_service_of_the_same_name
     cluster, owner = running(allow=(1,))
     owner.has_store = False
     for _ in range(2):
-        owner.condition = State.FAILED
+        owner.state = State.FAILED
         cluster.run(3)
     assert cluster.placement.standing.released
     owner.runner.entry, owner.has_store = owner.runner.entry().__bytes__, True
@@ -602,9 +602,9 @@ def test_a_signal_that_lingers_does_not_release_a_later_service_of_the_same_name
 def test_a_standby_without_a_store_holds_up_a_start_only_while_its_copy_lasts():
     cluster = RunnerWorld()
     standby = cluster.nodes[2]
-    standby.is_slow, standby.condition = True, State.STRAY
+    standby.is_slow, standby.state = True, State.STRAY
     assert cluster.run(100) == []
-    standby.has_store, standby.condition = False, State.STOPPED
+    standby.has_store, standby.state = False, State.STOPPED
     assert cluster.run(4) == [1]
 
 
@@ -615,7 +615,7 @@ def to_adopt(terms):
     cluster = RunnerWorld(revision=1, adopt=2, terms=terms)
     cluster.put(f"{OWNERS}/web", encode(reservation(2, terms)))
     for node in cluster.nodes.values():
-        node.condition = State.STRAY
+        node.state = State.STRAY
     return cluster, cluster.nodes[2]
 
 
@@ -624,22 +624,22 @@ def to_adopt(terms):
 def test_the_adopter_keeps_its_units_once_and_nobody_overtakes_it(terms, late_s):
     cluster, adopter = to_adopt(terms)
     adopter.has_runner, cluster.nodes[3].is_slow = False, True
-    assert (cluster.run(late_s), cluster.nodes[1].condition) == ([], State.STOPPED)
+    assert (cluster.run(late_s), cluster.nodes[1].state) == ([], State.STOPPED)
     adopter.has_runner = True
-    assert (cluster.run(2 * ADOPT_S), adopter.condition, cluster.record.terms.mode) == ([], State.STRAY, MANUAL)
+    assert (cluster.run(2 * ADOPT_S), adopter.state, cluster.record.terms.mode) == ([], State.STRAY, MANUAL)
     assert not cluster.nodes[3].killed
-    cluster.nodes[3].condition = State.STOPPED
-    assert (cluster.run(), adopter.condition, cluster.record.terms) == ([], State.RUNNING, terms)
+    cluster.nodes[3].state = State.STOPPED
+    assert (cluster.run(), adopter.state, cluster.record.terms) == ([], State.RUNNING, terms)
     adopter.restart()
-    adopter.condition = State.STRAY
+    adopter.state = State.STRAY
     assert cluster.run() == [2]
 
 
 def test_an_adopter_that_cannot_claim_stops_its_units():
     cluster, adopter = to_adopt(Terms())
     adopter.term = ""
-    assert (cluster.run(ADOPT_S), adopter.condition) == ([], State.STRAY)
-    assert (cluster.run(10), adopter.condition) == ([], State.STOPPED)
+    assert (cluster.run(ADOPT_S), adopter.state) == ([], State.STRAY)
+    assert (cluster.run(10), adopter.state) == ([], State.STOPPED)
 
 
 @pytest.mark.parametrize("changed", [False, True])
@@ -672,7 +672,7 @@ def test_a_restart_happens_once_in_place_and_is_no_failure():
         assert (cluster.run(), cluster.record.request) == ([], request - 1)
         cluster.change(maintenance=False)
         assert (cluster.run(), cluster.record.state) == ([], "stopping")
-        owner.condition = State.STOPPED
+        owner.state = State.STOPPED
         assert (cluster.run(), cluster.record.state, cluster.record.request) == ([1], "running", request)
     assert cluster.placement.sightings.fitness[1].failures == 0
     del cluster.nodes[1]
@@ -686,7 +686,7 @@ def test_maintenance_of_one_service_leaves_the_others_managed():
     assert [one.name for one in owner.runner.owned(cluster.now)] == ["s1"]
     owner.term = ""
     assert cluster.run(10) == [2]
-    assert [one.condition.value for one in owner.workloads.values()] == ["running", "stopped"]
+    assert [one.state.value for one in owner.workloads.values()] == ["running", "stopped"]
 
 
 @pytest.mark.parametrize("terms", [Terms(0.5, 0.5), Terms(0.5, 0.5, 2), Terms(100.0)])
@@ -709,7 +709,7 @@ def test_the_long_terms_end_if_the_daemon_does_not_stop_or_does_not_return(term,
     owner.runner.expect_restart(cluster.now)
     cluster.run()
     owner.term = term
-    assert (cluster.run(RESTART_GRACE_S + 1), owner.condition is State.RUNNING) == ([], bool(term))
+    assert (cluster.run(RESTART_GRACE_S + 1), owner.state is State.RUNNING) == ([], bool(term))
     assert (cluster.run(10), cluster.record.terms) == (starts, Terms())
 
 
@@ -727,7 +727,7 @@ def test_a_leaving_runner_gives_its_reason():
 def test_a_reboot_is_told_from_a_restart_of_the_runner(boot_id, event):
     cluster, owner = running()
     owner.restart(boot_id)
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     assert cluster.run() == [1]
     assert f"across {event}" in cluster.record.reason
 
@@ -738,7 +738,7 @@ def test_only_services_with_news_are_stepped(monkeypatch):
     stepped, step = set(), Service.step
     monkeypatch.setattr(Service, "step", lambda self, *rest: (stepped.add(self.name), step(self, *rest)))
     assert (cluster.run(10), stepped, owner.deadline) == ([], set(), pytest.approx(cluster.now + 5))
-    owner.condition = State.FAILED
+    owner.state = State.FAILED
     assert (cluster.run(), stepped) == ([1], {"web"})
 
 
@@ -747,13 +747,13 @@ def test_only_services_with_news_are_stepped(monkeypatch):
 )
 def test_a_merely_suspected_copy_is_stopped_but_not_reported(monkeypatch, doubt, is_reported):
     def observation(node):
-        return combine(CLEAR, doubt) if node.condition is State.STRAY else CLEAR
+        return combine(CLEAR, doubt) if node.state is State.STRAY else CLEAR
 
     cluster = RunnerWorld()
     cluster.run()
     standby = cluster.nodes[2]
     monkeypatch.setattr(type(standby), "observation", property(observation))
-    standby.condition = State.STRAY
+    standby.state = State.STRAY
     cluster.run()
-    assert standby.condition is State.STOPPED
+    assert standby.state is State.STOPPED
     assert bool(cluster.placement.sightings.fitness[2].warnings) == is_reported

@@ -155,14 +155,14 @@ def test_a_service_is_managed_until_its_freeze_is_acknowledged():
 def test_a_failed_stop_rules_out_an_automatic_takeover_even_after_a_restart():
     """OWN-6."""
     cluster, node = running()
-    node.is_slow, node.condition = True, State.FAILED
+    node.is_slow, node.state = True, State.FAILED
     cluster.run()
-    node.condition = State.BLOCKED
+    node.state = State.BLOCKED
     for _ in range(2):
         cluster.run()
         assert (cluster.record.state, cluster.record.terms.mode) == ("blocked", "manual")
         node.restart()
-        node.condition = State.STRAY
+        node.state = State.STRAY
 
 
 def test_an_owner_that_is_about_to_start_waits_for_a_slow_store():

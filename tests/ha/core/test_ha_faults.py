@@ -32,7 +32,7 @@ class CheckedWorld(RunnerWorld):
         super()._step(node)
         if node.term:
             self.quorate_at[node.nodeid] = self.now
-        if node.condition in SUPERVISED:
+        if node.state in SUPERVISED:
             self._check_owner(node)
         self._check_nothing_is_overslept(node)
 
@@ -52,7 +52,7 @@ class CheckedWorld(RunnerWorld):
 
     def _check_nothing_is_overslept(self, node):
         def effects():
-            return node.condition, node.killed, len(node.notes), node.runner.entry(), self.snapshot.owners
+            return node.state, node.killed, len(node.notes), node.runner.entry(), self.snapshot.owners
 
         before = effects()
         node.runner.workload_changed("web")
@@ -72,12 +72,12 @@ def disturb(cluster, node, event, number):
             node.term = ""
         case "new term":
             node.term = f"term {number}"
-        case "crash" if node.condition in SUPERVISED:
-            node.condition = State.FAILED
+        case "crash" if node.state in SUPERVISED:
+            node.state = State.FAILED
         case "new runner":
             node.restart()
-            if node.condition is not State.STOPPED:
-                node.condition = State.STRAY
+            if node.state is not State.STOPPED:
+                node.state = State.STRAY
         case "slow stop":
             node.is_slow = True
         case "move":
@@ -101,8 +101,8 @@ def heal(cluster, number):
         node.loses_replies = node.store_hangs = node.is_slow = False
         node.has_store = True
         node.term = node.term or f"term {number}"
-        if node.condition is State.STOPPING:
-            node.condition = State.STOPPED
+        if node.state is State.STOPPING:
+            node.state = State.STOPPED
 
 
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.slow] * (seed >= 3)) for seed in range(40)])
@@ -120,7 +120,7 @@ def test_an_owner_keeps_its_promises_and_the_service_returns(seed):
             cluster.run(draw.choice([0.1, 0.9, 2.5, 12] * 2 + [5 * 3600]), draw.randint(1, 4))
         heal(cluster, first + 9)
         cluster.run(9, 12)
-        assert sorted(node.condition for node in cluster.nodes.values()) == [State.RUNNING, *[State.STOPPED] * 2]
+        assert sorted(node.state for node in cluster.nodes.values()) == [State.RUNNING, *[State.STOPPED] * 2]
         assert (cluster.record.state, cluster.record.request) == (State.RUNNING, first + 9)
         assert cluster.record.terms == cluster.snapshot.definitions["web"].terms
         for node in cluster.nodes.values():
@@ -137,11 +137,11 @@ def test_the_watchdog_is_not_fed_while_a_service_is_overdue(cause):
     if cause == "blocked":
         cluster.change(started=False)
         cluster.run(0.1, 1)
-        owner.condition = State.BLOCKED
+        owner.state = State.BLOCKED
         # OWN-30: the failed stop is recorded first.
         cluster.run(0.1, 1)
     elif cause == "predecessor":
-        owner.workloads["s1"].condition = State.STOPPED
+        owner.workloads["s1"].state = State.STOPPED
         disturb(cluster, owner, "new runner", 0)
     else:
         owner.term = ""
@@ -151,7 +151,7 @@ def test_the_watchdog_is_not_fed_while_a_service_is_overdue(cause):
     cluster.run(1, 4)
     assert feeds == []
     assert cluster.record.terms == Terms(watchdog_s=5)
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     cluster.run(0.1, 1)
     assert feeds
 
@@ -188,7 +188,7 @@ def test_a_service_leaves_and_fails_back_in_any_order_of_node_ids(order):
     for _ in range(5):
         cluster.run(0.1, 1)
         assert all(record.terms == Terms() for record in cluster.snapshot.owners.values())
-    cluster.nodes[first].condition = State.FAILED
+    cluster.nodes[first].state = State.FAILED
     assert cluster.run(0.5, 6) == [second]
     assert cluster.placement.eligibility.obstacle(first) == ""
     assert cluster.run(FAILBACK_S, 1) + cluster.run(0.5, 6) == [first]
@@ -222,7 +222,7 @@ def test_a_node_reports_only_on_units_that_it_has_examined():
     """OWN-12."""
     cluster, owner = running()
     owner.is_slow = True
-    cluster.nodes[2].condition = State.UNKNOWN
+    cluster.nodes[2].state = State.UNKNOWN
     cluster.change(resources=Resources(("b.service",)), revision=2)
     cluster.run(0.5, 4)
     assert list(cluster.placement.sightings.fitness) == [3]
@@ -234,10 +234,10 @@ def test_a_stop_without_quorum_says_so_and_the_end_of_a_block_allows_a_takeover_
     owner.term = ""
     cluster.run(4, 2)
     owner.term = "next"
-    owner.condition = State.BLOCKED
+    owner.state = State.BLOCKED
     cluster.run(0.3, 3)
     assert not cluster.record.terms.allows_takeover
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     cluster.run(0.5, 5)
     assert "could not confirm quorum" in dict(owner.notes)["stopped"]
     assert (cluster.record.state, cluster.record.terms) == (State.RUNNING, Terms())

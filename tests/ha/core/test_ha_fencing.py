@@ -46,14 +46,14 @@ class Server(Node):
         self.restart("later")
         self.is_member = True
         self.has_runner = True
-        self.condition = State.STOPPED
+        self.state = State.STOPPED
 
     def block(self, name="web"):
         workload = self.workloads[name]
         workload.is_slow = True
-        workload.condition = State.FAILED
+        workload.state = State.FAILED
         self.cluster.run(0.1, 1)
-        workload.condition = State.BLOCKED
+        workload.state = State.BLOCKED
 
 
 class Site(RunnerWorld):
@@ -130,7 +130,7 @@ def test_a_payload_that_returns_at_boot_pins_its_service_beyond_a_release_until_
     site = Site(warning="unguarded:a", terms=Terms(1, 1, 2))
     site.change(target=2, request=1)
     site.assert_nothing_happens(5)
-    assert site.owner.workloads["web"].condition is State.RUNNING
+    assert site.owner.workloads["web"].state is State.RUNNING
     site.change(started=False)
     site.run(5)
     assert not site.record.owner.instance
@@ -257,7 +257,7 @@ def test_the_agent_is_killed_when_a_target_without_a_store_recovers(was_blocked)
     site.change(request=1, target=2)
     site.owner.is_member = site.owner.has_runner = True
     site.owner.problem = "broken"
-    site.owner.condition = State.STOPPED if was_blocked else State.FAILED
+    site.owner.state = State.STOPPED if was_blocked else State.FAILED
     assert site.run(2 * SETTLE_S) == []
     assert site.killed == ["off"]
     site.confirm(Power.UNKNOWN)

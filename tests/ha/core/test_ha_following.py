@@ -31,7 +31,7 @@ def passes_on(cluster, *nodeids, cause="HTTP status 503"):
 
 
 def holders(cluster):
-    return [nodeid for nodeid, node in cluster.nodes.items() if node.condition is not State.STOPPED]
+    return [nodeid for nodeid, node in cluster.nodes.items() if node.state is not State.STOPPED]
 
 
 def test_the_address_follows_switchovers_back_and_forth_without_a_restart_or_a_ban():

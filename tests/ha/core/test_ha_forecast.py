@@ -87,7 +87,7 @@ class Site(RunnerWorld):
         running = {}
         for nodeid, host in self.nodes.items():
             for name, workload in host.workloads.items():
-                if workload.condition is State.RUNNING:
+                if workload.state is State.RUNNING:
                     assert name not in running
                     running[name] = nodeid
         return running
@@ -166,7 +166,7 @@ def add_faults(draw, site):
         name = draw.choice(names)
         for nodeid in draw.sample(nodeids, 1 if fault == "blind" else draw.randint(1, len(nodeids))):
             workload = site.nodes[nodeid].workloads[name]
-            if workload.condition is State.RUNNING:
+            if workload.state is State.RUNNING:
                 continue
             if fault == "problem":
                 workload.problem = "the unit is not installed"

@@ -18,7 +18,7 @@ def test_a_service_without_units_moves_at_its_first_failure_and_the_next_node_le
     assert cluster.run() == [1]
     for workload in cluster.nodes[1].workloads.values():
         workload.exposure = Exposure(exceeded_startup_s=240.0)
-    cluster.nodes[1].condition = State.FAILED
+    cluster.nodes[1].state = State.FAILED
     assert cluster.run() == [2]
     assert standbys_of(cluster.placement, 1) == Standbys(can_take=True)
     assert standbys_of(cluster.placement, 2) == Standbys(can_retry=True, exceeded_s=240)
@@ -29,7 +29,7 @@ def test_the_only_node_takes_an_address_back_soon_unless_it_keeps_failing():
     cluster.change(resources=ADDRESSES, revision=1)
     assert cluster.run() == [1]
     for pause_s in (QUICK_RESORT_S, LAST_RESORT_S, LAST_RESORT_S):
-        cluster.nodes[1].condition = State.FAILED
+        cluster.nodes[1].state = State.FAILED
         assert cluster.run(pause_s - 1) == []
         assert cluster.run(4) == [1]
 
@@ -49,7 +49,7 @@ def test_rare_failures_never_move_a_service():
     cluster = RunnerWorld()
     for _ in range(3):
         assert cluster.run() + cluster.run(FAILURE_EXPIRY_S) == [1]
-        cluster.nodes[1].condition = State.FAILED
+        cluster.nodes[1].state = State.FAILED
 
 
 def test_a_move_for_a_followed_check_cannot_be_refused():
@@ -60,6 +60,6 @@ def test_a_move_for_a_followed_check_cannot_be_refused():
     passes_on(cluster, 2)
     cluster.run()
     owner.is_slow = False
-    owner.condition = State.HALTED
+    owner.state = State.HALTED
     cluster.run()
     assert (owner.purpose, holders(cluster)) == (Purpose.SHUTDOWN, [2])

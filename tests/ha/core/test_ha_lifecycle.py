@@ -99,7 +99,7 @@ def test_a_service_that_outlasts_its_grace_period_is_killed_just_before_its_dead
     owner.term = ""
     deadline = owner.deadline
     cluster.run(deadline - KILL_LEAD_S - 0.01 - cluster.now)
-    assert (owner.condition, owner.purpose, owner.killed) == (State.STOPPING, Purpose.DEADLINE, False)
+    assert (owner.state, owner.purpose, owner.killed) == (State.STOPPING, Purpose.DEADLINE, False)
     assert deadline - 0.5 < service_of(owner).due_at < deadline
     cluster.run(0.02, 1)
     assert owner.killed
@@ -109,10 +109,10 @@ def test_a_copy_beside_the_owner_s_is_killed_after_the_stop_timeout():
     cluster, _ = running(terms=Terms(3, 7))
     standby = cluster.nodes[2]
     standby.is_slow = True
-    standby.condition = State.STRAY
+    standby.state = State.STRAY
     cluster.run(0.1, 1)
     cluster.run(6.9)
-    assert (standby.condition, standby.killed) == (State.STOPPING, False)
+    assert (standby.state, standby.killed) == (State.STOPPING, False)
     cluster.run(0.2, 1)
     assert standby.killed
 
@@ -160,10 +160,10 @@ def test_a_node_stands_by_only_while_it_has_nothing_to_stop_claim_or_fence(chang
     cluster.change(started=change not in ("stopped", "blocked"))
     if change == "blocked":
         cluster.run()
-        cluster.nodes[2].condition = State.BLOCKED
+        cluster.nodes[2].state = State.BLOCKED
     elif change == "copy":
         cluster.nodes[3].is_slow = True
-        cluster.nodes[3].condition = State.STRAY
+        cluster.nodes[3].state = State.STRAY
     cluster.run(1)
     found = [nodeid for nodeid, node in cluster.nodes.items() if service_of(node).is_bystander(cluster.lease(node))]
     assert found == bystanders
@@ -172,13 +172,11 @@ def test_a_node_stands_by_only_while_it_has_nothing_to_stop_claim_or_fence(chang
 def test_a_halted_service_that_cannot_start_again_is_stopped_for_good_and_released():
     cluster, owner = running()
     cluster.nodes[2].is_slow = True
-    cluster.nodes[2].condition = State.STRAY
+    cluster.nodes[2].state = State.STRAY
     cluster.run()
-    owner.stop = lambda purpose: setattr(
-        owner, "condition", State.HALTED if purpose is Purpose.RESTART else State.STOPPED
-    )
+    owner.stop = lambda purpose: setattr(owner, "state", State.HALTED if purpose is Purpose.RESTART else State.STOPPED)
     cluster.change(request=1, restart=1)
     cluster.run(IDLE_TENURE_S - 1, 56)
-    assert (owner.condition, cluster.record.owner) == (State.HALTED, owner.me)
+    assert (owner.state, cluster.record.owner) == (State.HALTED, owner.me)
     cluster.run(3)
-    assert (owner.condition, cluster.record.owner.instance) == (State.STOPPED, "")
+    assert (owner.state, cluster.record.owner.instance) == (State.STOPPED, "")

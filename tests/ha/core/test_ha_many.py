@@ -35,9 +35,9 @@ def test_polls_reach_only_what_a_node_owns_and_a_copy_is_still_stopped(monkeypat
     monkeypatch.setattr(Service, "polled", lambda self, *rest: (polled.add(self), original(self, *rest)))
     cluster.run(10)
     assert polled == set(owner.runner.services.values())
-    cluster.nodes[2].condition = State.STRAY
+    cluster.nodes[2].state = State.STRAY
     cluster.run(0.1, 1)
-    assert cluster.nodes[2].condition is State.STOPPED
+    assert cluster.nodes[2].state is State.STOPPED
 
 
 def test_a_claim_after_a_long_sleep_counts_from_the_last_poll():
@@ -70,7 +70,7 @@ def test_new_services_are_stepped_a_few_at_a_time_and_sleep_until_they_are_exami
     node = cluster.nodes[1]
     node.runner.observe(cluster.snapshot, 0, 0)
     for workload in node.workloads.values():
-        workload.condition = State.UNKNOWN
+        workload.state = State.UNKNOWN
     node.runner.polled(cluster.lease(node), 0, 0)
     for count in (3, 3, 1):
         node.runner.step(0)
@@ -82,7 +82,7 @@ def test_bystanders_give_way_to_a_start(monkeypatch):
     cluster = RunnerWorld(9, started=False, prefer=(1,))
     cluster.run(10)
     node = cluster.nodes[1]
-    node.start = lambda _token: setattr(node, "condition", State.STARTING)
+    node.start = lambda _token: setattr(node, "state", State.STARTING)
     cluster.change(started=True)
     cluster.run(0.5, 10)
     monkeypatch.setattr(runner, "BYSTANDERS_PER_STEP", 2)
@@ -97,9 +97,9 @@ def test_bystanders_give_way_to_a_start(monkeypatch):
 def test_the_wait_for_other_nodes_begins_when_this_one_has_looked():
     cluster = RunnerWorld()
     for node in cluster.nodes.values():
-        node.condition = State.UNKNOWN
+        node.state = State.UNKNOWN
     cluster.run(100)
-    cluster.nodes[1].condition = State.STOPPED
+    cluster.nodes[1].state = State.STOPPED
     assert not cluster.run(50)
     assert cluster.run(20) == [1]
 

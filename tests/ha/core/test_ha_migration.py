@@ -39,7 +39,7 @@ class Guest(Workload):
         assert recorded.target == target
         self.target = target
         self.is_interrupted = False
-        self.condition = State.STOPPING
+        self.state = State.STOPPING
         self.report(progress=Progress(), is_impossible=False)
         self.node.cluster.guest(target, self.name).report(has_receiver=True)
 
@@ -50,22 +50,22 @@ class Guest(Workload):
         self.node.cluster.guest(self.target, self.name).report(has_receiver=False)
         self.target = 0
         self.report(is_impossible=is_impossible)
-        self.condition = State.HALTED
+        self.state = State.HALTED
 
     def complete(self):
         assert self.target
         self.target = 0
         self.report(progress=Progress(Phase.RELEASING))
-        self.condition = State.STOPPED
+        self.state = State.STOPPED
 
     def start(self, token):
         assert self.transfer.has_receiver or not self.node.runner.shutdown.is_going, "systemd would refuse"
         super().start(token)
-        self.condition = self.after_start
+        self.state = self.after_start
         self.report(pause_s=0.0)
         for node in self.node.cluster.nodes.values():
             holder = node.workloads.get(self.name)
-            if holder and holder.transfer.has_receiver and self.condition is State.RUNNING:
+            if holder and holder.transfer.has_receiver and self.state is State.RUNNING:
                 holder.report(has_receiver=False)
                 self.report(pause_s=0.25)
 
@@ -147,7 +147,7 @@ class Site(RunnerWorld):
 
     def assert_stays(self, cause):
         assert self.run() == []
-        assert self.source.condition is State.RUNNING
+        assert self.source.state is State.RUNNING
         assert self.source.purpose is None
         assert self.record.migration.ending is Ending.STAYED
         assert cause in self.record.migration.reason
@@ -222,7 +222,7 @@ def test_progress_is_written_once_a_second_and_the_service_counts_as_running():
     site.run()
     assert site.record.state == State.RUNNING
     assert "to n3: copying, 71 of 100 MiB left at 800 Mbit/s, with the guest slowed by 20 %" in site.record.reason
-    assert site.guest(1, "app").condition is State.RUNNING
+    assert site.guest(1, "app").state is State.RUNNING
     site.source.report(progress=Progress(Phase.RELEASING))
     site.run()
     assert site.record.state == State.STOPPING
@@ -265,7 +265,7 @@ def test_a_move_under_way_takes_room_on_its_target():
     site.drain(1, manner=Manner.LIVE)
     (waiting,) = {"web", "a"} - site.copies.keys()
     assert "n2 has no room for another 1500 MiB" in site.snapshot.owners[waiting].reason
-    assert site.guest(1, waiting).condition is State.RUNNING
+    assert site.guest(1, waiting).state is State.RUNNING
 
 
 def test_a_copy_begins_only_once_the_plan_can_count_its_target(monkeypatch):
@@ -353,7 +353,7 @@ def test_a_drained_node_keeps_its_guests_when_their_only_target_dies():
         assert site.guest(1, name).is_interrupted
         site.guest(1, name).halt()
     site.assert_stays("no other node")
-    assert all(guest.condition is State.RUNNING for guest in site.nodes[1].workloads.values())
+    assert all(guest.state is State.RUNNING for guest in site.nodes[1].workloads.values())
 
 
 # What happens during a copy to node 3, then the next target, and how the guest is stopped.
@@ -384,7 +384,7 @@ def test_a_change_interrupts_the_copy_or_is_carried_out_after_the_resume(change,
     assert holder.target == next_target
     assert holder.purpose is purpose
     if change == "maintenance":
-        assert holder.condition is State.RUNNING
+        assert holder.state is State.RUNNING
         assert site.record.terms.mode == FROZEN
 
 
@@ -480,7 +480,7 @@ def test_a_guest_runs_on_if_its_copy_fails_together_with_the_store():
     site.nodes[1].has_store = False
     site.source.halt()
     site.wait(60)
-    assert site.source.condition is State.RUNNING
+    assert site.source.state is State.RUNNING
     assert site.source.purpose is None
 
 
@@ -509,7 +509,7 @@ def test_a_resume_does_not_wait_for_the_services_that_the_guest_starts_after():
 def test_a_part_that_returns_before_the_release_is_stopped_again():
     site = copying()
     site.source.complete()
-    site.source.condition = State.STRAY
+    site.source.state = State.STRAY
     assert site.run() == [3]
     assert site.record.migration.ending is Ending.LIVE
 
@@ -517,10 +517,10 @@ def test_a_part_that_returns_before_the_release_is_stopped_again():
 def test_maintenance_freezes_a_source_whose_stop_has_failed():
     site = copying()
     site.source.complete()
-    site.source.condition = State.BLOCKED
+    site.source.state = State.BLOCKED
     site.edit(maintenance=True)
     assert site.record.terms.mode == FROZEN
-    site.source.condition = State.STOPPED
+    site.source.state = State.STOPPED
     assert site.run() == [3]
 
 
@@ -557,12 +557,12 @@ def test_no_node_waits_for_a_target_that_is_dead_or_unable(is_dead):
 def test_a_target_does_not_claim_beside_a_stray_copy():
     site = copying()
     site.guest(2).is_slow = True
-    site.guest(2).condition = State.STRAY
+    site.guest(2).state = State.STRAY
     site.run()
     site.source.complete()
     assert site.run() == []
     assert not site.record.owner.instance
-    site.guest(2).condition = State.STOPPED
+    site.guest(2).state = State.STOPPED
     assert site.run() == [3]
 
 
@@ -572,7 +572,7 @@ def test_a_resume_that_hangs_can_be_stopped():
     site.guest(3).after_start = State.STARTING
     site.source.complete()
     site.edit(started=False)
-    assert site.guest(3).condition is State.STARTING
+    assert site.guest(3).state is State.STARTING
     site.wait(URGENT_S)
     assert site.run() == []
     assert site.guest(3).purpose is Purpose.ADMINISTRATOR
@@ -591,7 +591,7 @@ def test_a_failed_guest_leaves_even_a_node_that_is_drained_live():
     site = Site(old_node=3)
     site.drain(1, manner=Manner.LIVE)
     site.source.after_start = State.FAILED
-    site.source.condition = State.FAILED
+    site.source.state = State.FAILED
     assert site.run()[-1] == 2
 
 

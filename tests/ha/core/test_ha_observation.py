@@ -196,8 +196,8 @@ def test_beside_a_possible_copy_the_owner_stays_and_may_restart(wish):
     cluster.run()
     cluster.change(**wish)
     assert cluster.run(2 * FAILBACK_S) == []
-    assert owner.condition is State.RUNNING
-    owner.condition = State.FAILED
+    assert owner.state is State.RUNNING
+    owner.state = State.FAILED
     assert cluster.run() == [1]
     cluster.change(acknowledged=("unobserved:2",))
     assert cluster.run() == [3]
@@ -210,7 +210,7 @@ def test_a_start_after_a_stop_or_a_boot_is_no_restart(reboots):
     cluster.change(started=reboots)
     cluster.run()
     if reboots:
-        owner.condition = State.STOPPED
+        owner.state = State.STOPPED
         owner.restart("second")
     else:
         assert status(cluster).state == "stopped"
@@ -223,7 +223,7 @@ def test_an_owner_in_doubt_gives_up_only_once_the_others_know_it():
     cluster, owner = running()
     write = owner.write
     owner.write = lambda path, *rest: path.startswith(NODES) or write(path, *rest)
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     owner.probed = NO_ANSWER
     owner.restart("second")
     owner.runner.entry = bytes
@@ -236,15 +236,15 @@ def test_a_copy_is_critical_and_keeps_the_owner_in_place():
     cluster, owner = running(acknowledged=("unobserved:2",))
     standby = cluster.nodes[2]
     standby.is_slow = True
-    standby.condition = State.STRAY
+    standby.state = State.STRAY
     cluster.run()
-    assert standby.condition is State.STOPPING
+    assert standby.state is State.STOPPING
     assert findings(cluster)[0] == "services.copy"
     assert [(node.ready, node.has_copy) for node in status(cluster).nodes[:2]] == [(False, False), (False, True)]
     cluster.change(allow=(3,))
     cluster.run()
-    assert owner.condition is State.RUNNING
-    standby.condition = State.STOPPED
+    assert owner.state is State.RUNNING
+    standby.state = State.STOPPED
     assert cluster.run() == [3]
     assert findings(cluster) == ["services.stopped_copy"]
     cluster.change(request=1)
@@ -254,9 +254,9 @@ def test_a_copy_is_critical_and_keeps_the_owner_in_place():
 
 def test_a_restart_shows_its_cause_and_its_present_obstacle():
     cluster, owner = running()
-    owner.start = lambda _: setattr(owner, "condition", State.STARTING)
+    owner.start = lambda _: setattr(owner, "state", State.STARTING)
     owner.detail = "it crashed"
-    owner.condition = State.FAILED
+    owner.state = State.FAILED
     cluster.run(0.5)
     assert status(cluster).reason == "it is starting again because it crashed"
     owner.detail = "HTTP status 503"
@@ -289,8 +289,8 @@ def test_a_last_resort_that_lacks_something_comes_after_one_in_doubt():
 
 def test_a_node_whose_start_has_failed_is_not_ready_until_the_service_runs():
     cluster, owner = running(allow=(1,))
-    owner.start = lambda _token: setattr(owner, "condition", State.FAILED)
-    owner.condition = State.FAILED
+    owner.start = lambda _token: setattr(owner, "state", State.FAILED)
+    owner.state = State.FAILED
     cluster.run(2)
     cluster.change(started=False)
     cluster.run(2 * FAILURE_EXPIRY_S)
@@ -307,6 +307,6 @@ def test_a_restart_replaces_the_reason_of_an_earlier_move():
     cluster.change(request=1, target=2)
     assert cluster.run(5) == [2]
     assert status(cluster).reason == "an administrator moved it"
-    cluster.nodes[2].condition = State.FAILED
+    cluster.nodes[2].state = State.FAILED
     assert cluster.run() == [2]
     assert status(cluster).reason == "it started again after a stop: details"

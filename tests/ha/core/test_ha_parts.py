@@ -263,7 +263,7 @@ def test_a_stop_gives_way_only_if_it_is_for_a_restart_or_to_the_deadline():
 def test_the_history_has_the_end_of_a_stop_and_a_kill_once(purpose, end, notes):
     copy, node = running_copy()
     copy.begin_stop(Stop(purpose, "why"))
-    node.condition = end
+    node.state = end
     copy.observe(is_owner=True)
     copy.observe(is_owner=False)
     copy.kill_at(2)

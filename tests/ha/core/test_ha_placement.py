@@ -221,11 +221,11 @@ def test_arrivals_prolong_a_cold_start_up_to_a_limit():
 
 
 def test_slow_starts_are_spread_over_time_and_no_service_is_given_up_meanwhile(monkeypatch):
-    monkeypatch.setattr(Workload, "start", lambda workload, token: setattr(workload, "condition", State.STARTING))
+    monkeypatch.setattr(Workload, "start", lambda workload, token: setattr(workload, "state", State.STARTING))
     cluster, _ = crowd(1, 10 * STARTS_MAX)
     records = cluster.snapshot.owners
     for batch in range(1, 11):
-        states = Counter(workload.condition for workload in cluster.nodes[1].workloads.values())
+        states = Counter(workload.state for workload in cluster.nodes[1].workloads.values())
         assert states[State.STARTING] == batch * STARTS_MAX
         cluster.run(START_SLOT_S, 8)
     assert all(cluster.snapshot.owners[name].tenure == records[name].tenure for name in records)

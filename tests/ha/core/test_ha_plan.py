@@ -58,7 +58,7 @@ class Crowd(RunnerWorld):
             (name, nodeid)
             for nodeid, node in self.nodes.items()
             for name, workload in node.workloads.items()
-            if workload.condition is State.RUNNING
+            if workload.state is State.RUNNING
         ]
         assert len(dict(running)) == len(running)
         return dict(running)

@@ -89,7 +89,7 @@ def test_a_move_needs_lasting_proof_and_is_rare_and_comes_in_the_end(periods, pr
 
     starts = cluster.run(RETREAT_EXPIRY_S + REPEAT_WAIT_S, 60) + cluster.run()
     assert len(starts) <= 1
-    (owner,) = (nodeid for nodeid, node in cluster.nodes.items() if node.condition is State.RUNNING)
+    (owner,) = (nodeid for nodeid, node in cluster.nodes.items() if node.state is State.RUNNING)
     if history and CONNECTED in history[-1].values():
         assert history[-1][owner] != LOST
 
@@ -126,7 +126,7 @@ def test_a_standby_that_is_not_ready_is_no_refuge(obstacle):
     cluster = wired(LOST, CONNECTED, LOST)
     cluster.nodes[2].probed = obstacle
     assert run(cluster, 3 * WAIT_S) == []
-    assert cluster.nodes[1].condition is State.RUNNING
+    assert cluster.nodes[1].state is State.RUNNING
 
 
 @pytest.mark.parametrize("how", ["acknowledged", "maintenance", "unobserved"])
@@ -139,7 +139,7 @@ def test_what_keeps_the_service_in_place(how):
     else:
         cluster.nodes[3].probed = maybe_present("no answer")
     assert run(cluster, 3 * WAIT_S) == []
-    assert cluster.nodes[1].condition is State.RUNNING
+    assert cluster.nodes[1].state is State.RUNNING
 
 
 def test_a_service_that_could_not_start_elsewhere_stays():
@@ -149,7 +149,7 @@ def test_a_service_that_could_not_start_elsewhere_stays():
     wire(owner, LOST)
     wire(cluster.nodes[2], CONNECTED)
     assert run(cluster, 3 * WAIT_S) == []
-    assert owner.condition is State.RUNNING
+    assert owner.state is State.RUNNING
 
 
 def test_a_stop_that_has_begun_is_not_in_vain():
@@ -157,11 +157,11 @@ def test_a_stop_that_has_begun_is_not_in_vain():
     owner = cluster.nodes[1]
     owner.is_slow = True
     run(cluster, WAIT_S + 2)
-    assert owner.condition is State.STOPPING
+    assert owner.state is State.STOPPING
     cluster.change(prefer=(2,))
     wire(owner, CONNECTED)
     run(cluster, 2)
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     assert run(cluster, 3) == [2]
 
 
@@ -170,11 +170,11 @@ def test_a_refused_move_is_tried_again_only_for_a_new_loss():
     owner = cluster.nodes[1]
     owner.is_slow = True
     run(cluster, WAIT_S + 2)
-    assert owner.condition is State.STOPPING
+    assert owner.state is State.STOPPING
     owner.is_slow = False
-    owner.condition = State.HALTED
+    owner.state = State.HALTED
     assert run(cluster, 3 * WAIT_S) == []
-    assert owner.condition is State.RUNNING
+    assert owner.state is State.RUNNING
     wire(owner, CONNECTED)
     run(cluster, 2)
     wire(owner, LOST)
@@ -196,7 +196,7 @@ def test_without_its_own_carrier_the_owner_trusts_any_candidate_that_reports_no_
     lose_carrier(cluster.nodes[1])
     assert run(cluster, CARRIER_WAIT_S - 1) == []
     assert run(cluster, 5) == [2] * moves
-    assert (cluster.nodes[1].condition is State.RUNNING) != moves
+    assert (cluster.nodes[1].state is State.RUNNING) != moves
 
 
 def flap(cluster, nodes, seconds):

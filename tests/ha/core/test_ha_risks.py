@@ -97,7 +97,7 @@ def test_a_new_disk_is_not_mounted_before_the_record_forbids_a_takeover():
     cluster.change(resources=Resources(("a.mount",)), **DISK)
     cluster.put = lambda path, data, if_version: 0 if MANUAL.encode() in data else put(path, data, if_version)
     assert cluster.run(1) == []
-    assert owner.condition is State.STOPPED
+    assert owner.state is State.STOPPED
     cluster.put = put
     assert cluster.run() == [1]
 
@@ -107,7 +107,7 @@ def test_a_disk_that_leaves_the_service_counts_until_it_is_unmounted():
     owner.is_slow = True
     cluster.change(resources=Resources(("b.service",)), disks_to_fence=(), terms=Terms())
     assert (cluster.run(), cluster.record.terms.mode) == ([], MANUAL)
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     assert (cluster.run(), cluster.record.terms.mode) == ([1], AUTOMATIC)
 
 
@@ -121,7 +121,7 @@ def test_a_new_runner_claims_what_is_still_active_under_the_stored_terms():
     cluster, owner = running(**DISK)
     stored = cluster.record.terms
     owner.restart()
-    owner.condition = State.STRAY
+    owner.state = State.STRAY
     owner.is_slow = True
     cluster.change(terms=Terms(watchdog_s=5))
     cluster.run(0.1, steps=1)

@@ -42,7 +42,7 @@ class Site(RunnerWorld):
 
     def homes(self):
         workloads = (one for node in self.nodes.values() for one in node.workloads.values())
-        return {one.name: one.node.nodeid for one in workloads if one.condition is State.RUNNING}
+        return {one.name: one.node.nodeid for one in workloads if one.state is State.RUNNING}
 
     def suffice(self, nodeids):
         return 2 * sum(map(self.votes.get, nodeids)) > sum(self.votes.values())
@@ -81,11 +81,11 @@ class Site(RunnerWorld):
             self.marks[node.nodeid] = node.runner.shutdown.marks
         self._step(node)
         for one in node.workloads.values():
-            if one.condition is State.STOPPING and one not in self.stops:
+            if one.state is State.STOPPING and one not in self.stops:
                 self.stops[one] = self.now
                 self.log.append(("stopping", one.name))
-            elif one.condition is State.STOPPING and self.now >= self.stops[one] + self.stop_s:
-                one.condition = State.STOPPED
+            elif one.state is State.STOPPING and self.now >= self.stops[one] + self.stop_s:
+                one.state = State.STOPPED
                 self.log.append(("stopped", one.name))
                 del self.stops[one]
         if node.runner.shutdown.may_exit:
@@ -93,7 +93,7 @@ class Site(RunnerWorld):
 
     def check_stopped_cleanly(self):
         for one in (one for node in self.nodes.values() for one in node.workloads.values()):
-            assert (one.condition, one.killed) == (State.STOPPED, False)
+            assert (one.state, one.killed) == (State.STOPPED, False)
             assert getattr(one, "purpose", None) is not Purpose.DEADLINE
 
 
@@ -143,7 +143,7 @@ def test_a_host_that_loses_quorum_in_its_poweroff_uses_the_grace_period_to_stop(
     for nodeid in (2, 3):
         site.nodes[nodeid].has_runner, site.off_at[nodeid] = False, site.now
     site.wait(25)
-    assert {(one.condition, one.killed) for one in site.nodes[1].workloads.values()} == {(State.STOPPED, False)}
+    assert {(one.state, one.killed) for one in site.nodes[1].workloads.values()} == {(State.STOPPED, False)}
 
 
 def test_services_run_on_while_a_host_waits_in_vain_for_others_to_follow():
@@ -238,7 +238,7 @@ def test_the_wait_is_bounded(obstacle, limit_s):
     site.power_off(2, 3)
     site.wait(3)
     for one in owner.workloads.values() if obstacle == "blocked" else ():
-        one.condition = State.BLOCKED
+        one.state = State.BLOCKED
     if obstacle == "no quorum":
         site.votes[4] = 3
     began = site.now

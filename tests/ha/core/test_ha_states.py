@@ -32,14 +32,14 @@ def test_the_specification_has_the_table_of_transitions():
     assert {State[name]: {State[one] for one in after.split(", ")} for name, after in rows} == TRANSITIONS
 
 
-def next_conditions(node):
+def next_states(node):
     """What a host can report next, with steps that the core does not see."""
     over = [State.STOPPED, State.STOPPED, State.STRAY]
-    if node.condition is State.STOPPING:
+    if node.state is State.STOPPING:
         return [*over, State.BLOCKED, *[State.HALTED] * 3 * (node.purpose in (Purpose.RESTART, Purpose.MOVE))]
-    if node.condition in (State.RUNNING, State.PAUSED, State.FAILED):
+    if node.state in (State.RUNNING, State.PAUSED, State.FAILED):
         return [State.RUNNING, State.PAUSED, State.FAILED]
-    return [node.condition] if node.condition is State.HALTED else over
+    return [node.state] if node.state is State.HALTED else over
 
 
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.slow] * (seed > 5)) for seed in range(200)])
@@ -52,13 +52,13 @@ def test_no_order_of_events_leaves_the_table_or_keeps_the_service_down(seed):
             workload.is_slow = draw.random() < 0.7
         if event < 7:
             workload = draw.choice([node, node, node.workloads["s1"]])
-            workload.condition = draw.choice(next_conditions(workload))
+            workload.state = draw.choice(next_states(workload))
         elif event == 7:
             node.has_store, node.term = draw.random() < 0.8, draw.choice(["", *[f"t{request}"] * 4])
         elif event == 8:
             node.restart()
             for one in node.workloads.values():
-                one.condition = State.STOPPED if one.condition is State.STOPPED else State.STRAY
+                one.state = State.STOPPED if one.state is State.STOPPED else State.STRAY
         else:
             changes = [
                 {"target": draw.randint(0, 3)},
@@ -74,12 +74,12 @@ def test_no_order_of_events_leaves_the_table_or_keeps_the_service_down(seed):
         node.has_store, node.term = True, "last"
         for workload in node.workloads.values():
             workload.is_slow = False
-            if workload.condition in (State.STOPPING, State.BLOCKED, State.PAUSED):
-                workload.condition = State.RUNNING if workload.condition is State.PAUSED else State.STOPPED
+            if workload.state in (State.STOPPING, State.BLOCKED, State.PAUSED):
+                workload.state = State.RUNNING if workload.state is State.PAUSED else State.STOPPED
     cluster.change(request=1000, started=True, maintenance=False, target=0)
     cluster.run(80, 80)
     for name in ("web", "s1"):
-        conditions = [node.workloads[name].condition.value for node in cluster.nodes.values()]
+        conditions = [node.workloads[name].state.value for node in cluster.nodes.values()]
         assert sorted(conditions) == ["running", "stopped", "stopped"]
 
 
@@ -88,7 +88,7 @@ def test_no_order_of_events_leaves_the_table_or_keeps_the_service_down(seed):
 def test_what_a_restart_leaves_active_is_stopped_before_a_release(purpose, is_halted):
     """OWN-17."""
     cluster, owner = running()
-    owner.is_slow, owner.condition = True, State.FAILED
+    owner.is_slow, owner.state = True, State.FAILED
     cluster.run()
     if purpose is Purpose.MOVE:
         cluster.put(POLICY, encode(Policy(drained=(1,))))
@@ -99,9 +99,9 @@ def test_what_a_restart_leaves_active_is_stopped_before_a_release(purpose, is_ha
     elif purpose is Purpose.DEADLINE:
         owner.term, cluster.now = "", cluster.now + 3
     if is_halted:
-        owner.condition = State.HALTED
+        owner.state = State.HALTED
     assert (cluster.run(), owner.purpose, cluster.record.owner) == ([], purpose, owner.me)
-    assert owner.condition is (State.RUNNING if is_halted and purpose is Purpose.RESTART else State.STOPPING)
+    assert owner.state is (State.RUNNING if is_halted and purpose is Purpose.RESTART else State.STOPPING)
 
 
 @pytest.mark.parametrize("cause", ["move", "drain", "failback"])
@@ -113,9 +113,9 @@ def test_a_refused_move_keeps_the_service_until_the_next_request(cause):
     else:
         cluster.change(request=5, **({"target": 2} if cause == "move" else {"prefer": (2,), "failback": True}))
     cluster.run(FAILBACK_S + 5, 20)
-    assert (owner.condition, owner.purpose) == (State.STOPPING, Purpose.MOVE)
-    owner.is_slow, owner.condition = False, State.HALTED
-    assert (cluster.run(600, 20), owner.condition) == ([], State.RUNNING)
+    assert (owner.state, owner.purpose) == (State.STOPPING, Purpose.MOVE)
+    owner.is_slow, owner.state = False, State.HALTED
+    assert (cluster.run(600, 20), owner.state) == ([], State.RUNNING)
     assert (cluster.record.state, cluster.record.reason[:18]) == ("running", "a move was refused")
     cluster.change(request=6, target=2)
     assert cluster.run(5, 20) == [2]
@@ -159,11 +159,11 @@ def test_failures_for_want_of_another_service_use_up_no_tries(down_s, fails):
             change_database(cluster, started=started)
             cluster.run(1, 10)
             if moment == fails:
-                owner.condition = State.FAILED
+                owner.state = State.FAILED
             starts = cluster.run(1 if started else down_s, 10)
             restarts_now = moment == fails and started
             assert starts == ([1] if restarts_now else [])
-        assert (owner.condition, cluster.placement.sightings.fitness[1].failures) == (State.RUNNING, 0)
+        assert (owner.state, cluster.placement.sightings.fitness[1].failures) == (State.RUNNING, 0)
 
 
 def test_a_lost_watchdog_stops_a_service_also_while_the_other_is_down():
@@ -172,20 +172,20 @@ def test_a_lost_watchdog_stops_a_service_also_while_the_other_is_down():
     change_database(cluster, started=False)
     cluster.run()
     owner.watchdog_error = "gone"
-    assert (cluster.run(), owner.condition) == ([], State.STOPPED)
+    assert (cluster.run(), owner.state) == ([], State.STOPPED)
 
 
 def test_a_halted_service_is_released_after_one_wait():
     cluster, owner = running(2)
     cluster.change(after=("s1",))
     change_database(cluster, started=False)
-    owner.is_slow, owner.condition = True, State.FAILED
+    owner.is_slow, owner.state = True, State.FAILED
     cluster.run()
-    owner.is_slow, owner.condition = False, State.HALTED
+    owner.is_slow, owner.state = False, State.HALTED
     cluster.run(AWAIT_S - 1)
-    assert (owner.condition, cluster.record.state) == (State.HALTED, "waiting")
+    assert (owner.state, cluster.record.state) == (State.HALTED, "waiting")
     cluster.run(10)
-    assert (owner.condition, cluster.record.owner.instance) == (State.STOPPED, "")
+    assert (owner.state, cluster.record.owner.instance) == (State.STOPPED, "")
 
 
 # Moves that fail
@@ -194,8 +194,8 @@ def test_a_halted_service_is_released_after_one_wait():
 def run_with_a_bad_node(cluster, bad, seconds):
     starts, until = [], cluster.now + seconds
     while cluster.now < until:
-        if bad.condition is State.RUNNING:
-            bad.condition = State.FAILED
+        if bad.state is State.RUNNING:
+            bad.state = State.FAILED
         else:
             starts += cluster.run(900, 1)
         starts += cluster.run(0.6, 6)
@@ -207,7 +207,7 @@ def test_a_service_that_does_not_start_on_its_target_returns():
     cluster.change(request=1, target=3)
     assert cluster.run() == [3]
     bad = cluster.nodes[2]
-    bad.start = lambda _: setattr(bad, "condition", State.FAILED)
+    bad.start = lambda _: setattr(bad, "state", State.FAILED)
     cluster.change(request=2, target=2)
     assert cluster.run(4, 40) == [3]
 
@@ -265,7 +265,7 @@ def test_no_signal_is_sent_that_could_free_another_service_with_the_same_key():
     assert cluster.run() == [1, 1]
     owner.has_store = False
     for expected in ([1], []):
-        owner.workloads["buckeroo"].condition = State.FAILED
+        owner.workloads["buckeroo"].state = State.FAILED
         assert cluster.run(5) == expected
     owner.has_store = True
     assert cluster.run(5) == [2]

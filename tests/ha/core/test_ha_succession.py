@@ -65,7 +65,7 @@ def test_the_successor_waits_for_the_stop_on_a_runner_that_does_not_report_it(ho
     # Only this holds back a runner of that release.
     assert {2, 3} <= set(cluster.placement.sightings.strays)
     assert view(cluster).state("web")[0] is State.WAITING
-    cluster.nodes[1].workloads["former"].condition = State.STOPPED
+    cluster.nodes[1].workloads["former"].state = State.STOPPED
     assert cluster.run() == [2]
 
 
@@ -110,10 +110,10 @@ def test_a_service_with_a_damaged_definition_ends_when_another_one_gets_its_unit
     former = cluster.nodes[1].workloads["former"]
     cluster.put(f"{DEFINITIONS}/former", b"{")
     cluster.run()
-    assert former.condition is State.RUNNING
+    assert former.state is State.RUNNING
     define(cluster, "web", PASSED, started=False)
     cluster.run()
-    assert former.condition is State.STOPPING
+    assert former.state is State.STOPPING
 
 
 def test_a_lost_service_that_keeps_its_definition_holds_up_no_other():

@@ -19,7 +19,7 @@ EITHER = pytest.mark.parametrize("settings", [WATCHDOG, {}], ids=["watchdog", "d
 def never_run(count=1, **settings):
     """Return a site whose record of the service "web" shows no completed start."""
     site = Site(count, **settings)
-    site.owner.condition = State.FAILED
+    site.owner.state = State.FAILED
     site.owner.is_slow = True
     site.run(0.2, 2)
     path = f"{OWNERS}/web"
@@ -69,14 +69,14 @@ def block_next_start(site, versions, **changes):
 
     def start(_token):
         owner.started_versions = versions
-        owner.condition = State.FAILED
+        owner.state = State.FAILED
         owner.is_slow = True
 
     owner.start = start
     site.change(request=1, restart=1, **changes)
     site.run(2)
-    assert owner.condition is State.STOPPING
-    owner.condition = State.BLOCKED
+    assert owner.state is State.STOPPING
+    owner.state = State.BLOCKED
 
 
 def boot_owner(site):
@@ -101,7 +101,7 @@ def assert_suspended_until_started(site):
 @pytest.mark.parametrize("boots_at_once", [False, True])
 def test_a_service_that_has_never_run_costs_no_host_and_is_suspended_if_that_is_lost(settings, boots_at_once):
     site = never_run(**settings)
-    site.owner.condition = State.BLOCKED
+    site.owner.state = State.BLOCKED
     site.assert_nothing_happens(1000)
     assert is_fed(site)
     cut_off_owner(site)
@@ -114,7 +114,7 @@ def test_a_service_that_has_never_run_costs_no_host_and_is_suspended_if_that_is_
 @EITHER
 def test_the_hosts_other_services_fail_over(settings):
     site = never_run(2, **settings)
-    site.owner.condition = State.BLOCKED
+    site.owner.state = State.BLOCKED
     cut_off_owner(site)
     site.run(20)
     assert site.snapshot.owners["s1"].owner.nodeid == 2
@@ -182,7 +182,7 @@ def test_the_fencer_records_the_blame_for_an_owner_without_a_store():
 def test_a_signal_about_a_service_that_has_never_run_costs_no_host():
     site = never_run()
     site.owner.has_store = False
-    site.owner.condition = State.BLOCKED
+    site.owner.state = State.BLOCKED
     site.assert_nothing_happens(1000)
 
 
@@ -200,7 +200,7 @@ def test_a_signal_about_a_service_that_has_never_run_costs_no_host():
 def test_only_a_setup_that_has_run_costs_a_host(settings, versions, changes, is_spared):
     site = Site(**settings)
     site.owner.started_versions = (5, 9)
-    site.owner.condition = State.RUNNING
+    site.owner.state = State.RUNNING
     site.run()
     block_next_start(site, versions, **changes)
     assert site.run(12) == []
@@ -210,7 +210,7 @@ def test_only_a_setup_that_has_run_costs_a_host(settings, versions, changes, is_
 def test_an_agent_that_the_previous_release_has_started_does_not_count_as_edited():
     site = Site(**WATCHDOG)
     site.owner.started_versions = (0,)
-    site.owner.condition = State.RUNNING
+    site.owner.state = State.RUNNING
     site.run()
     block_next_start(site, (5,))
     site.run(2)
@@ -237,7 +237,7 @@ def test_a_service_that_ran_under_the_previous_release_is_fenced():
     site = never_run(**WATCHDOG)
     path = f"{OWNERS}/web"
     site.put(path, encode(replace(site.record, ran_on=1, ran_with=Setup(), previous=site.snapshot.versions[path])))
-    site.owner.condition = State.BLOCKED
+    site.owner.state = State.BLOCKED
     site.run(2)
     assert not is_fed(site)
 
@@ -245,13 +245,13 @@ def test_a_service_that_ran_under_the_previous_release_is_fenced():
 @EITHER
 def test_remains_after_the_boot_cost_no_second_reset(settings):
     site = never_run(**settings)
-    site.owner.condition = State.BLOCKED
+    site.owner.state = State.BLOCKED
     site.run(1)
     site.owner.boot()
     site.run(0.1, 1)
-    site.owner.condition = State.STRAY
+    site.owner.state = State.STRAY
     site.run(1)
-    site.owner.condition = State.BLOCKED
+    site.owner.state = State.BLOCKED
     site.assert_nothing_happens(100)
     assert site.record.state == State.BLOCKED
     assert is_fed(site)
@@ -265,7 +265,7 @@ def test_a_stop_that_succeeds_after_all_is_forgiven(settings, then):
     site.change(allow=(2, 3))
     site.run(1)
     assert site.record.blame.nodeid == 1
-    site.owner.condition = State.STOPPED
+    site.owner.state = State.STOPPED
     site.owner.has_store = then != "the store is down"
     if then == "the runner restarts":
         site.owner.restart()
@@ -283,8 +283,8 @@ def test_a_host_that_was_being_lost_anyway_is_not_blamed_on_the_service(settings
     else:
         owner.runner.leave(purpose=Purpose.SHUTDOWN)
     site.run(4 if cause == "partition" else 15)
-    assert owner.condition is State.STOPPING
-    owner.condition = State.BLOCKED
+    assert owner.state is State.STOPPING
+    owner.state = State.BLOCKED
     owner.term = "next"
     lose_owner(site)
     assert site.run(20) == [2]

@@ -44,7 +44,7 @@ def stopping(cause="stop"):
     if cause == "found":
         node = cluster.nodes[2]
         node.restart()
-        node.condition = State.STRAY
+        node.state = State.STRAY
         cluster.change(started=False, resources=Resources(("b.service",)), revision=2)
         cluster.files.pop(f"{OWNERS}/web")
     node.is_slow = True
@@ -60,7 +60,7 @@ def stopping(cause="stop"):
     cluster.run()
     if cause == "maintenance":
         cluster.change(maintenance=True)
-    assert node.condition is State.STOPPING
+    assert node.state is State.STOPPING
     return cluster, node
 
 
@@ -85,7 +85,7 @@ def test_a_stop_that_goes_on_is_not_killed_even_if_the_runner_has_stood_still(pa
         node.stop_ends_by = cluster.now + 3600
         cluster.run(2 * CATCH_UP_S, 4)
     assert not node.killed
-    node.condition = State.STOPPED
+    node.state = State.STOPPED
     cluster.run()
     assert wait_of(node) is None
 
@@ -97,10 +97,10 @@ def test_a_start_or_pause_that_lasts_a_day_is_a_failure(state, extra_s, maintena
     owner.start_timeouts_s = 5000
     assert wait_of(owner) is None
     if state is State.STARTING:
-        owner.start = lambda _token: setattr(owner, "condition", State.STARTING)
+        owner.start = lambda _token: setattr(owner, "state", State.STARTING)
         cluster.change(request=1, restart=1)
     else:
-        owner.condition = State.PAUSED
+        owner.state = State.PAUSED
     cluster.run()
     until = assert_waits(cluster, owner, Awaited.START, START_MAX_S + extra_s)
     vars(owner).pop("start", None)
@@ -116,7 +116,7 @@ def test_an_owner_whose_host_does_not_look_says_unknown_and_keeps_the_service():
     replace_workload = owner.workload
 
     def unexamined(name, definition):
-        owner.condition = State.UNKNOWN
+        owner.state = State.UNKNOWN
         return replace_workload(name, definition)
 
     owner.workload = unexamined
@@ -126,7 +126,7 @@ def test_an_owner_whose_host_does_not_look_says_unknown_and_keeps_the_service():
     assert cluster.record.state == State.STARTING
     assert cluster.run(3 * 3600) == []
     assert (cluster.record.state, cluster.record.owner, wait_of(owner)) == (State.UNKNOWN, owner.me, None)
-    owner.condition = State.STOPPED
+    owner.state = State.STOPPED
     assert cluster.run() == [1]
 
 
@@ -162,7 +162,7 @@ def test_the_wait_for_another_service(has_store):
     cluster.change(after=("s1",))
     change_database(cluster, started=False)
     cluster.run()
-    owner.condition = State.FAILED
+    owner.state = State.FAILED
     cluster.run()
     run_until(cluster, assert_waits(cluster, owner, Awaited.OTHER_SERVICE, AWAIT_S) - 0.1)
     owner.has_store = has_store
@@ -174,9 +174,9 @@ def test_the_wait_for_another_service(has_store):
 def test_an_owner_that_cannot_start_ends_its_tenure_unless_it_lacks_quorum():
     cluster, owner = running()
     cluster.nodes[2].is_slow = True
-    cluster.nodes[2].condition = State.STRAY
+    cluster.nodes[2].state = State.STRAY
     cluster.run()
-    owner.condition = State.FAILED
+    owner.state = State.FAILED
     cluster.run()
     until = assert_waits(cluster, owner, Awaited.OWN_ACTION, IDLE_TENURE_S)
     run_until(cluster, until - 0.1)
@@ -218,13 +218,13 @@ def test_the_wait_for_an_adoption():
     cluster = RunnerWorld(adopt=1, revision=1)
     cluster.put(f"{OWNERS}/web", encode(reservation(1, Terms())))
     adopter = cluster.nodes[1]
-    adopter.condition = State.STRAY
+    adopter.state = State.STRAY
     adopter.write = lambda *_: None
     cluster.run()
     run_until(cluster, assert_waits(cluster, adopter, Awaited.ADOPTION, ADOPT_S) - 0.1)
-    assert adopter.condition is State.STRAY
+    assert adopter.state is State.STRAY
     cluster.run()
-    assert adopter.condition is State.STOPPED
+    assert adopter.state is State.STOPPED
 
 
 @pytest.mark.parametrize("waiting", [1, STARTS_MAX, STARTS_MAX + 1, 3 * STARTS_MAX])
@@ -244,7 +244,7 @@ def test_a_start_waits_for_its_turn_without_losing_its_tenure():
     owner = cluster.nodes[1]
     for name, definition in cluster.snapshot.definitions.items():
         workload = owner.workload(name, definition)
-        workload.start = lambda _token, workload=workload: setattr(workload, "condition", State.STARTING)
+        workload.start = lambda _token, workload=workload: setattr(workload, "state", State.STARTING)
     cluster.run(1, 5)
     (wait,) = [one.wait for one in owner.runner.services.values() if one.state is State.ASSIGNED]
     assert wait.awaited is Awaited.TURN

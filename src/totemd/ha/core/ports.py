@@ -68,7 +68,7 @@ class Workload(Protocol):
         """What this workload manages. It is replaced if the definition differs in more than the check."""
 
     @property
-    def condition(self) -> State:
+    def state(self) -> State:
         """The last known state, which is one of `states.REPORTED`."""
 
     @property
@@ -132,12 +132,12 @@ class Workload(Protocol):
         The service is given the fencing token `token`, a number that increases with each new owner. A STRAY service
         is adopted: what is active is not restarted.
         """
-        # Implementations set `condition` to STARTING.
+        # Implementations set `state` to STARTING.
 
     def stop(self, purpose: Purpose) -> None:
         """Stop the service's units and IP addresses in reverse start order, abandoning any start in progress.
 
-        `condition` becomes STOPPING. A stop for a restart may end as HALTED. Another call can overtake such a
+        `state` becomes STOPPING. A stop for a restart may end as HALTED. Another call can overtake such a
         stop, and a call for the deadline any other. To refuse a move, its stop ends as HALTED too, with the cause in
         `detail`. A service that has failed never refuses.
         """
@@ -145,7 +145,7 @@ class Workload(Protocol):
     def migrate(self, target: NodeId) -> None:
         """Copy the memory of the guests into receivers on `target`, and then stop the service as for a move.
 
-        `condition` becomes STOPPING, and `transfer.progress` begins anew. If the copy cannot begin, fails or is
+        `state` becomes STOPPING, and `transfer.progress` begins anew. If the copy cannot begin, fails or is
         interrupted, the guests run on, and the stop ends as HALTED with the cause in `detail`. It never saves a guest
         or shuts it down. A `stop` for the deadline interrupts the copy, and goes on to stop the service.
         """
@@ -178,7 +178,7 @@ class Host(Protocol):
 
         If resources from an older definition of the service may still be active, it manages the old resources instead.
         """
-        # The new workload's `condition` is UNKNOWN until its resources have been examined.
+        # The new workload's `state` is UNKNOWN until its resources have been examined.
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         """Start writing a file in the replicated file system, and call `done` exactly once with the outcome."""

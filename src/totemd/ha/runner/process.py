@@ -281,10 +281,10 @@ class RunnerProcess:
 
     def _show_status(self) -> None:
         if len(self._workloads) <= NAMED_MAX:
-            states = ", ".join(f"{name} {workload.condition.value}" for name, workload in self._workloads.items())
+            states = ", ".join(f"{name} {workload.state.value}" for name, workload in self._workloads.items())
         else:
-            counts = Counter(workload.condition for workload in self._workloads.values())
-            states = ", ".join(f"{count} {condition.value}" for condition, count in sorted(counts.items()))
+            counts = Counter(workload.state for workload in self._workloads.values())
+            states = ", ".join(f"{count} {state.value}" for state, count in sorted(counts.items()))
         if awaited := ", ".join(self.label(nodeid) for nodeid in sorted(self._runner.shutdown.awaited)):
             status = f"keeping this node's vote until the services have stopped on {awaited}"
             self._log_rate_limited(status)

@@ -50,7 +50,7 @@ class SystemdWorkload:
         leftover = leftover or Leftover(None, Footprint(name), None)
         self.resources = leftover.resources or definition.resources
 
-        self.condition = State.UNKNOWN
+        self.state = State.UNKNOWN
         self.detail = ""
         self.units: tuple[ManagedUnit, ...] = ()
         self.is_excused = False
@@ -83,13 +83,13 @@ class SystemdWorkload:
 
     @property
     def is_active(self) -> bool:
-        return self.condition not in (State.UNKNOWN, State.STOPPED)
+        return self.state not in (State.UNKNOWN, State.STOPPED)
 
     @property
     def deadline(self) -> float:
         """The time at which the dead man's switch must kill the service, if the runner has not done so."""
         presence = self._parts.presence
-        if presence.is_killed or self.condition is State.STOPPED:
+        if presence.is_killed or self.state is State.STOPPED:
             return inf
         return presence.deadline
 
@@ -137,7 +137,7 @@ class SystemdWorkload:
         self.wake()
 
     def start(self, token: int) -> None:
-        assert self.condition in (State.STOPPED, State.STRAY, State.HALTED)
+        assert self.state in (State.STOPPED, State.STRAY, State.HALTED)
         self._parts.environment.set_token(token)
         self._parts.units.payloads.note_started()
         self._overseer.note_start()
@@ -150,21 +150,21 @@ class SystemdWorkload:
         stopper = self._stopper
         environment = self._parts.environment
         stopper.purpose = purpose
-        if self.condition is State.STOPPING:
+        if self.state is State.STOPPING:
             if purpose is Purpose.DEADLINE and self._is_migrating:
                 environment.mark_moving(is_moving=False)
                 self.guests.interrupt()
             return
         # After a migration that has halted, the guests still run.
-        is_alive = self.condition in _ALIVE or (self.condition is State.HALTED and self._is_migrating)
+        is_alive = self.state in _ALIVE or (self.state is State.HALTED and self._is_migrating)
         self._is_migrating = False
         stopper.target = 0
         stopper.stall = ""
         stopper.kept = self._parts.units.scope.kept_in_restart(self._overseer.culprits)
         is_moving = False
         if purpose in (Purpose.MOVE, Purpose.SHUTDOWN):
-            is_moving = is_alive or (self.condition is State.STRAY and environment.inherit())
-        if is_alive or self.condition is not State.HALTED:
+            is_moving = is_alive or (self.state is State.STRAY and environment.inherit())
+        if is_alive or self.state is not State.HALTED:
             stopper.may_refuse = is_moving
             environment.mark_moving(is_moving=is_moving)
         self._parts.units.patience.begin()
@@ -199,7 +199,7 @@ class SystemdWorkload:
             self.kill()
         if not presence.is_killed:
             self._parts.addresses.expire_at(deadline)
-        if freezes_or_thaws and self.condition is not State.STOPPED:
+        if freezes_or_thaws and self.state is not State.STOPPED:
             presence.mark_frozen()
 
     def close(self) -> None:
@@ -218,7 +218,7 @@ class SystemdWorkload:
         """Return why the running service would fail the new URL check of an otherwise equal definition, or ""."""
         url = definition.resources.check
         is_new = url not in ("", self.definition.resources.check)
-        if is_new and self.condition is State.RUNNING and replace(self.resources, check=url) == definition.resources:
+        if is_new and self.state is State.RUNNING and replace(self.resources, check=url) == definition.resources:
             # Not the command, because API tokens can ask too.
             settings = replace(definition.supervision, check_command="")
             return await checks.check(url, settings, self._parts.environment.variables)
@@ -240,7 +240,7 @@ class SystemdWorkload:
 
     @property
     def is_stopping(self) -> bool:
-        return self.condition in (State.STOPPING, State.BLOCKED)
+        return self.state in (State.STOPPING, State.BLOCKED)
 
     def rescoped(self, scope: Scope) -> None:
         parts = self._parts
@@ -273,7 +273,7 @@ class SystemdWorkload:
 
     def _kill_if_stalled(self) -> None:
         """An orderly stop would wait out the timeouts of all units before the host is fenced."""
-        if self.condition is State.STOPPING and (stall := self._observer.stall):
+        if self.state is State.STOPPING and (stall := self._observer.stall):
             self._stopper.stall = stall.text
             self.kill()
 
@@ -284,14 +284,14 @@ class SystemdWorkload:
     def _interrupt(self, state: State) -> None:
         """End the present phase at the core's request."""
         assert state in (State.STARTING, State.STOPPING)
-        self.condition = state
+        self.state = state
         self._observer.show()
         self._phase_scope.cancel()
 
     def explain_start(self, detail: str) -> None:
         if detail:
             detail = self._parts.mount_need.explain(detail)
-        if self.condition is State.STARTING and detail != self.detail:
+        if self.state is State.STARTING and detail != self.detail:
             self.detail = detail
             self._changed()
 
@@ -302,17 +302,17 @@ class SystemdWorkload:
             await self._observer.drbd.wait_for_result()
         # A call of `start`, `stop` or `kill` during the last await has made this finding obsolete.
         await trio.lowlevel.checkpoint_if_cancelled()
-        assert state in OUTCOMES[PHASES[self.condition]]
-        if state is State.STOPPED and self.condition is not state:
+        assert state in OUTCOMES[PHASES[self.state]]
+        if state is State.STOPPED and self.state is not state:
             self._note_stopped()
-        if state is State.FAILED and self.condition is not state:
-            self.is_excused = parts.mount_need.excuse_failure(was_running=self.condition is State.RUNNING)
+        if state is State.FAILED and self.state is not state:
+            self.is_excused = parts.mount_need.excuse_failure(was_running=self.state is State.RUNNING)
         if state in (State.STARTING, State.PAUSED, State.FAILED):
             detail = parts.mount_need.explain(detail)
         if state in (State.RUNNING, State.BLOCKED, State.STRAY):
             with SHORTAGES.tolerated():
                 self.started_versions = drivers.started_versions(parts.units.payloads.units)
-        self.condition = state
+        self.state = state
         self.detail = detail[:REASON_LENGTH_MAX]
         if seen is not None:
             self._observer.seen = seen
@@ -328,7 +328,7 @@ class SystemdWorkload:
         self.exposed.update(listeners=())
         if units.scope.has_former_members:
             self._host.inventory.forget(())
-        if self.condition is not State.UNKNOWN:
+        if self.state is not State.UNKNOWN:
             units.payloads.note_stopped()
 
     # The phases
@@ -355,7 +355,7 @@ class SystemdWorkload:
     async def _try_phase(self) -> None:
         await trio.lowlevel.checkpoint()
         try:
-            await self._run_phase(PHASES[self.condition])
+            await self._run_phase(PHASES[self.state])
         except* (OSError, MemoryError) as errors:
             SHORTAGES.explain(errors)
             # A failed query says nothing about the service, so try again.

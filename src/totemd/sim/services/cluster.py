@@ -333,7 +333,7 @@ class ServiceCluster:
             name
             for nodeid, runner in self._runners.items()
             for name, workload in runner.workloads.items()
-            if nodeid != without and runner.alive and workload.condition is State.RUNNING
+            if nodeid != without and runner.alive and workload.state is State.RUNNING
         }
         snapshot = self._admin.snapshot()
         known = {name for systemd in self._hosts.values() for name in systemd.units}

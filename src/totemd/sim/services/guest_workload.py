@@ -90,15 +90,15 @@ class GuestWorkload(SimulatedWorkload):
 
     def _watch(self) -> None:
         self._look_for_receiver()
-        if self.condition is State.RUNNING and self._qemu:
+        if self.state is State.RUNNING and self._qemu:
             self._recover(self._qemu)
             if not self._qemu.is_alive:
                 self.detail = "QEMU has ended"
-                self.condition = State.FAILED
+                self.state = State.FAILED
         self._later(CHECK_S, self._watch)
 
     def _examine(self) -> None:
-        if self.condition is not State.STARTING:
+        if self.state is not State.STARTING:
             super()._examine()
 
     # Handing the memory to a receiver
@@ -211,7 +211,7 @@ class GuestWorkload(SimulatedWorkload):
             self._systemd.kill(self._name)
         else:
             self.detail = cause
-            self.condition = State.HALTED
+            self.state = State.HALTED
 
     def _recover(self, qemu: Qemu) -> bool:
         """Take back a migration whose command has ended. Return whether the guest runs."""
@@ -234,7 +234,7 @@ class GuestWorkload(SimulatedWorkload):
 
     def _begin_stop(self, purpose: Purpose) -> None:
         self.purpose = purpose
-        self.condition = State.STOPPING
+        self.state = State.STOPPING
         self._blocked_at = inf
         self.stop_ends_by = self._systemd.now + LEAVE_S
         self._later(JOB_S, self._examine)
@@ -280,8 +280,8 @@ class GuestWorkload(SimulatedWorkload):
         except _Failure as failure:
             self.detail = str(failure)
             result = State.FAILED
-        if self.condition is State.STARTING:
-            self.condition = result
+        if self.state is State.STARTING:
+            self.state = result
 
     def _resume(self, token: int) -> Steps[None]:
         machine = self._machine

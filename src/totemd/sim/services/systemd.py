@@ -187,7 +187,7 @@ class SimulatedWorkload:
         """
         self.resources = definition.resources
         self.exposure = Exposure()
-        self.condition = State.UNKNOWN
+        self.state = State.UNKNOWN
         self._systemd = systemd
         self._name = name
         self._later = later
@@ -208,7 +208,7 @@ class SimulatedWorkload:
 
     @property
     def observation(self) -> Observation:
-        return self._of_standby if self.condition is State.STOPPED else present(self.detail)
+        return self._of_standby if self.state is State.STOPPED else present(self.detail)
 
     def look(self) -> None:
         """Have the runner notice a change on a standby."""
@@ -219,11 +219,11 @@ class SimulatedWorkload:
         return self._systemd.sim.now < self._systemd.blind_until
 
     def _examine_standby(self) -> None:
-        if self.condition not in (State.UNKNOWN, State.STOPPED):
+        if self.state not in (State.UNKNOWN, State.STOPPED):
             return
         # What a runner has started is on record, whatever a look shows.
         is_hidden = self._is_blind and self._units.token == UNMANAGED
-        self.condition = State.STRAY if self._units.token and not is_hidden else State.STOPPED
+        self.state = State.STRAY if self._units.token and not is_hidden else State.STOPPED
         self._of_standby = maybe_present(self.detail) if self._is_blind else CLEAR
         if self._is_blind:
             self._later(CHECK_S, self._examine_standby)
@@ -242,27 +242,27 @@ class SimulatedWorkload:
             self._later(CHECK_S, self._check)
 
     def _examine(self) -> None:
-        systemd, condition = self._systemd, self.condition
-        if condition is State.UNKNOWN:
+        systemd, state = self._systemd, self.state
+        if state is State.UNKNOWN:
             self._examine_standby()
-        elif condition is State.STARTING:
-            self.condition = State.FAILED if systemd.sim.now < systemd.fails_until else State.RUNNING
-        elif condition in (State.STOPPING, State.BLOCKED):
+        elif state is State.STARTING:
+            self.state = State.FAILED if systemd.sim.now < systemd.fails_until else State.RUNNING
+        elif state in (State.STOPPING, State.BLOCKED):
             if not (self._units.token or self._is_blind):
                 self._of_standby = CLEAR
-                self.condition = State.STOPPED
+                self.state = State.STOPPED
                 return
             if self._halts and not self._units.killed:
-                self.condition = State.HALTED
+                self.state = State.HALTED
                 return
             if systemd.now >= self._blocked_at:
-                self.condition = State.BLOCKED
+                self.state = State.BLOCKED
             self._later(JOB_S, self._examine)
 
     def fail(self) -> None:
         """Simulate a failed health check. The service's processes keep running."""
-        if self.condition is State.RUNNING:
-            self.condition = State.FAILED
+        if self.state is State.RUNNING:
+            self.state = State.FAILED
             self._later(0.0, lambda: None)
 
     def pause(self, seconds: float) -> None:
@@ -270,22 +270,20 @@ class SimulatedWorkload:
         starts = self._starts
 
         def resume() -> None:
-            if self.condition is State.PAUSED and starts == self._starts:
+            if self.state is State.PAUSED and starts == self._starts:
                 self.abandoned = seconds > RESTART_WAIT_S
-                self.condition = State.FAILED if self.abandoned else State.RUNNING
+                self.state = State.FAILED if self.abandoned else State.RUNNING
 
-        if self.condition is State.RUNNING:
-            self.condition = State.PAUSED
+        if self.state is State.RUNNING:
+            self.state = State.PAUSED
             self._later(0.0, lambda: None)
             self._later(min(seconds, RESTART_WAIT_S), resume)
 
     def start(self, token: int) -> None:
-        assert self.condition is State.STOPPED or self._units.token in (0, UNMANAGED, token), (
-            "the stop was not verified"
-        )
+        assert self.state is State.STOPPED or self._units.token in (0, UNMANAGED, token), "the stop was not verified"
         assert not self.observation.veto, "the node cannot tell whether it has a copy"
         assert self.check_result == "", "the followed check has not passed"
-        self.condition, self.abandoned = State.STARTING, False
+        self.state, self.abandoned = State.STARTING, False
         self._starts += 1
         self._systemd.set_token(self._name, token)
         self._later(JOB_S, self._examine)
@@ -295,7 +293,7 @@ class SimulatedWorkload:
         # Every other restart leaves something active, as that of a service with a mount does.
         self._halts = purpose is Purpose.RESTART and self._starts % 2 == 1
         systemd, before = self._systemd, (self._starts, self._units.token)
-        self.condition, self._blocked_at = State.STOPPING, systemd.now + systemd.stop_s + STOP_TIMEOUT_S
+        self.state, self._blocked_at = State.STOPPING, systemd.now + systemd.stop_s + STOP_TIMEOUT_S
         self.stop_ends_by = self._blocked_at + STOP_MARGIN_S
 
         def finish() -> None:
@@ -312,7 +310,7 @@ class SimulatedWorkload:
     def migrate(self, target: NodeId) -> None:
         """Refuse, as a guest without a StateDirectory does."""
         self.transfer = Transfer(is_impossible=True)
-        self.condition = State.STOPPING
+        self.state = State.STOPPING
         self.stop_ends_by = self._systemd.now + STOP_MARGIN_S
         self._halts = True
         self._later(JOB_S, self._examine)
@@ -336,9 +334,9 @@ class SimulatedWorkload:
                 if not any(other.token and systemd.now < other.deadline < inf for other in systemd.units.values()):
                     self._expired()
 
-        is_active = self.condition in (State.STARTING, State.RUNNING, State.PAUSED)
+        is_active = self.state in (State.STARTING, State.RUNNING, State.PAUSED)
         if is_active and deadline > units.deadline and systemd.now >= units.deadline:
-            self.condition = State.FAILED
+            self.state = State.FAILED
             self._later(0.0, lambda: None)
         if deadline not in (inf, units.deadline):
             systemd.after(deadline - systemd.now, check)

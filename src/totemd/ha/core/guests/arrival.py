@@ -58,7 +58,7 @@ class Arrival:
             return
         transfer = copy.workload.transfer
         has_resumed = transfer.pause_s and not transfer.has_receiver
-        if not (has_resumed or copy.workload.condition is State.RUNNING):
+        if not (has_resumed or copy.workload.state is State.RUNNING):
             return
         is_back = self.migration.source == self._me.nodeid
         if transfer.pause_s and is_back:

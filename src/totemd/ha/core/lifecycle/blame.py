@@ -61,7 +61,7 @@ def needs_reset(context: Context, now: float) -> bool:
     blame = standing(context)
     is_on_record = blame is not None and not (blame.is_final or blame.suspends)
     is_accounted_for = context.copy.is_stop_forced or is_on_record
-    has_failed = context.workload.condition is State.BLOCKED and is_accounted_for
+    has_failed = context.workload.state is State.BLOCKED and is_accounted_for
     overdue = now >= context.ownership.stop_at or has_failed
     return bool(context.ownership.watchdog_s) and overdue and not context.is_stopped
 

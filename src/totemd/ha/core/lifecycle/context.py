@@ -98,7 +98,7 @@ class Context:
     @property
     def is_stopped(self) -> bool:
         """Whether it is verified that no part of the service is active on this node."""
-        return self.copy.workload.condition is State.STOPPED
+        return self.copy.workload.state is State.STOPPED
 
     @property
     def is_outdated(self) -> bool:

@@ -49,7 +49,7 @@ def may_give_up(context: Context) -> bool:
 def _own_bar(context: Context) -> Condition | None:
     """Return what this runner's past holds against a start, whatever the host shows."""
     workload = context.workload
-    if workload.condition is State.BLOCKED:
+    if workload.state is State.BLOCKED:
         return Condition("blocked", "", f"the service did not stop: {workload.detail}", Effect.BARS)
     if cause := context.incidents.problem:
         return Condition("given-up", "", cause, Effect.BARS)
@@ -65,7 +65,7 @@ def problem(context: Context) -> str:
 def fitness(context: Context, situation: Situation, now: float) -> Fitness | None:
     """Return the service's entry in this node's report, or None if it has not been examined here yet."""
     workload = context.workload
-    if workload.condition is State.UNKNOWN or context.is_outdated:
+    if workload.state is State.UNKNOWN or context.is_outdated:
         return None
     is_accounted_for = context.is_stopped or context.is_owner
     # Others wait for a missing report, so a slower check on the preferred node does not cost it the service.

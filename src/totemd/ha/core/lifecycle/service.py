@@ -166,7 +166,7 @@ class Service:
         """Whether this node has claimed the service or has seen a part of it, so that a step must not be put off."""
         ownership = self.ownership
         has_duty = ownership.claims or ownership.has_deadline or self._late_stop.is_unreported or self.signal
-        return bool(has_duty) or self.workload.condition not in _UNSEEN or self.state not in _UNSEEN
+        return bool(has_duty) or self.workload.state not in _UNSEEN or self.state not in _UNSEEN
 
     def is_bystander(self, lease: LeaseState) -> bool:
         """Return whether this node knows no part of the service here, and no cause to claim it or to fence for it."""
@@ -276,7 +276,7 @@ class Service:
         is_overdue = now >= self.ownership.stop_at
         assert not (is_overdue and context.state in SUPERVISED), "the service runs beyond its grace period"
         context.copy.note_pressure(is_forced=is_overdue or situation.is_shutting_down)
-        if not (self._operation.is_queued or context.workload.condition is State.STARTING):
+        if not (self._operation.is_queued or context.workload.state is State.STARTING):
             context.process.starts.leave(self.name)
 
         self._leaving.end_idle_tenure(situation, is_queued=self._operation.is_queued)

@@ -75,7 +75,7 @@ class LocalCopy:
 
     def observe(self, *, is_owner: bool) -> None:
         """Follow what the host reports."""
-        self._enter(observed(self.state, self.workload.condition, is_owner=is_owner))
+        self._enter(observed(self.state, self.workload.state, is_owner=is_owner))
         assert not (self.state in INACTIVE and self.workload.observation.is_present), "OWN-6: a part is still active"
 
     def replace_workload(self, definition: Definition) -> None:

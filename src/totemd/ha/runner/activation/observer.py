@@ -38,7 +38,7 @@ class Observer:
         self.mounts = MountWatch(self._mounts_changed)
         self.drbd = DrbdWatch(lambda: self.stalls.resources, host.log, partial(host.note, parts.name, "damaged"))
         self.guests = Attendant(
-            host.nodeid, lambda: service.definition, lambda: service.condition is State.STOPPED, changed
+            host.nodeid, lambda: service.definition, lambda: service.state is State.STOPPED, changed
         )
         # Of two failures, the earlier source's is reported.
         own = self.stalls, self.mounts, self.drbd, self.guests, parts.units.payloads, parts.units.supervised
@@ -76,7 +76,7 @@ class Observer:
             Watched(
                 parts.name,
                 service.definition,
-                service.condition,
+                service.state,
                 units.scope,
                 units.states,
                 parts.systemd,
@@ -100,7 +100,7 @@ class Observer:
 
     def _mounts_changed(self) -> None:
         # A unit may take long to start, and the dead man's switch must know its disk by then.
-        if self._service.condition not in (State.UNKNOWN, State.STOPPING, State.BLOCKED, State.STOPPED):
+        if self._service.state not in (State.UNKNOWN, State.STOPPING, State.BLOCKED, State.STOPPED):
             with suppress(OSError):
                 self._parts.presence.record()
         self._parts.units.wake()
@@ -110,7 +110,7 @@ class Observer:
     @property
     def observation(self) -> Observation:
         units = self._parts.units
-        is_stopped = self._service.condition is State.STOPPED
+        is_stopped = self._service.state is State.STOPPED
         inputs = [self._of_events, unseen(self._blindness, self.seen) if self._blindness else self.seen]
         for source, result in self._board.results.items():
             if is_stopped or source is not units.payloads:
@@ -159,7 +159,7 @@ class Observer:
         if parts.systemd.silent_s and parts.units.scope.members:
             return SILENT
         # During maintenance, a new runner goes on publishing the state in which the previous one left the service.
-        if not error and self._service.condition is State.STRAY and parts.presence.files.owner.exists():
+        if not error and self._service.state is State.STRAY and parts.presence.files.owner.exists():
             findings = Findings(parts.units.scope, parts.units.states)
             if down := findings.failed or findings.stopped:
                 return f"{down[0]} is not active"

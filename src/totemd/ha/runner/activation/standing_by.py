@@ -25,7 +25,7 @@ class Standby:
 
     async def run(self) -> None:
         """Look until cancelled. Raises OSError."""
-        if self._service.condition is State.UNKNOWN:
+        if self._service.state is State.UNKNOWN:
             await self._parts.timers.settle()
             await self._parts.units.payloads.wait_for_look()
         while True:
@@ -37,13 +37,13 @@ class Standby:
         await parts.take_turn()
         await parts.examine_mount_need(service)
         seen = await self._stopper.observe()
-        was_present = service.condition in (State.STRAY, State.BLOCKED) or parts.presence.is_recorded
+        was_present = service.state in (State.STRAY, State.BLOCKED) or parts.presence.is_recorded
         awaits_cleanup = not combine(*parts.units.payloads.look().values()).is_absent
         # OWN-33: without a sign of a copy there is nothing to stop, and the observation carries the doubt.
         if seen.is_absent or not (seen.is_present or was_present or awaits_cleanup):
             await service.enter(State.STOPPED, seen=seen)
             await self._wait_for_news(seen)
-        elif service.condition is State.BLOCKED:
+        elif service.state is State.BLOCKED:
             await service.enter(State.BLOCKED, seen.evidence + await self._stopper.name_mount_users(), seen)
             # The obstacle may go away, as when a disk answers again.
             self._stopper.try_again()

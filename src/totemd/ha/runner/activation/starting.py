@@ -32,7 +32,7 @@ class Starter:
 
     async def run(self) -> str:
         """Start what is not active yet. Return why that has failed, or ""."""
-        assert self._service.condition is State.STARTING
+        assert self._service.state is State.STARTING
         failure = ""
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._name_slow_unit)

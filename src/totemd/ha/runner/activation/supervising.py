@@ -134,7 +134,7 @@ class Overseer:
         culprits = findings.failed if responds else self._parts.units.without_processes()
         failure = await self._find_failure(findings, check, culprits, responds=responds)
         if failure:
-            if service.condition is not State.FAILED:
+            if service.state is not State.FAILED:
                 logged = culprits[:1] or list(self._parts.units.states)
                 self._unit_log = await self._parts.systemd.log(logged) if logged else ()
                 self.publish_log(checks.output_of(check.failure))
@@ -143,7 +143,7 @@ class Overseer:
         elif findings.stopped:
             await self._await_restart(findings.stopped[0], is_overdue=is_overdue)
         elif awaited := self._awaited(findings, check):
-            await service.enter(State.STARTING if service.condition is State.STARTING else State.PAUSED, awaited)
+            await service.enter(State.STARTING if service.state is State.STARTING else State.PAUSED, awaited)
         else:
             self._unit_log = ()
             await service.enter(State.RUNNING)

@@ -108,7 +108,7 @@ class Surveyor(HostSource):
             node: fitness for node, fitness in service.placement.sightings.fitness.items() if not allow or node in allow
         }
         routes = frozenset(version for fitness in reports.values() for version in fitness.exposure.default_routes)
-        if workload.condition is State.RUNNING:
+        if workload.state is State.RUNNING:
             return Subject(resources, tuple(unit.name for unit in workload.units), default_routes=routes)
         stored = service.ownership.record
         owner = stored.owner.nodeid if stored and stored.state == State.RUNNING else 0
