@@ -4,6 +4,7 @@ from typing import Final
 
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import observation_in
+from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
@@ -17,11 +18,15 @@ def find_predecessors(
     snapshot: Snapshot, name: str, definition: Definition, sightings: Sightings, standing: Standing
 ) -> dict[str, OwnerRecord]:
     """Return the records that must be released or expire before the service's first start, by service."""
-    if _is_established(definition, standing):
+    is_established = _is_established(definition, standing)
+    if is_established and standing.owner:
         return {}
+    # An established service had its parts until its release, so only a later record can have got them.
+    released_at = snapshot.versions.get(f"{OWNERS}/{name}", 0) if is_established else 0
     predecessors = {}
     for other, record in snapshot.unexplained_owners.items():
-        if other != name and not _is_ruled_out(record, sightings):
+        is_earlier = snapshot.versions.get(f"{OWNERS}/{other}", released_at) < released_at
+        if other != name and not is_earlier and not _is_ruled_out(record, sightings):
             predecessors[other] = record
     return predecessors
 
@@ -32,9 +37,9 @@ def has_heedless_runners(snapshot: Snapshot) -> bool:
 
 
 def _is_established(definition: Definition, standing: Standing) -> bool:
-    """Return whether the service has an owner, and has run as it is now defined."""
+    """Return whether the service has run as it is now defined."""
     record = standing.record
-    if record is None or not standing.owner:
+    if record is None:
         return False
     # Release 0.4.0 does not record what has run.
     has_run = record.ran_on and record.ran_with.parts in (0, definition.resources.checksum)
