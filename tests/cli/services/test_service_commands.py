@@ -182,6 +182,7 @@ def test_a_blocked_service_moves_only_after_its_owner_is_gone_and_that_is_confir
     assert site.active() == ["ling"]
 
 
+@pytest.mark.slow
 def test_a_renamed_service_waits_for_the_takeover_of_its_former_name(site):
     site.changes(ADD)
     site.hake.faults.add("hangs")
