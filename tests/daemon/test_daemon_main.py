@@ -138,7 +138,11 @@ async def test_signal_stops_the_daemon_and_leaks_nothing(
     running = await start(world, nursery)
     signal.raise_signal(number)
     assert await running.wait() == 0
-    assert open_sockets() == before
+    # An earlier test's client may still try to connect, to release a lock. A leak does not go away.
+    with trio.move_on_after(WAIT_S):
+        while open_sockets() > before:
+            await trio.sleep(0.05)
+    assert open_sockets() <= before
     assert os.listdir(world.path / "run") == []
     assert f"stopping: received {number.name}" in world.log()
 
