@@ -32,7 +32,8 @@ AGENTS = {
     "symlink": ("link=/run/data target=/srv/disk", "test -L /run/data"),
     "IPaddr2": (f"ip={ADDRESS} cidr_netmask=24", f"ip address | grep {ADDRESS}/"),
     "Route": (f"destination={ROUTE} device=eth0 source={ADDRESS}", f"ip route | grep {ROUTE}"),
-    "nginx": ("configfile=/etc/web.conf", "ss -ltn | grep :8080"),
+    # A listening socket proves nothing: a standby's agent runs `nginx -t`, which opens one for a moment.
+    "nginx": ("configfile=/etc/web.conf", "curl --noproxy '*' --max-time 20 127.0.0.1:8080"),
     "rsyncd": ("conffile=/etc/rsyncd.conf", "rsync 127.0.0.1::"),
     "anything": ("binfile=/usr/bin/sleep cmdline_options=7777", "pgrep -fx '/usr/bin/sleep 7777'"),
     "Dummy": ("state=/run/dummy trace_ra=1", "test -e /run/dummy"),
