@@ -1,6 +1,8 @@
 """Which units belong to a service, for generated dependency graphs."""
 
+import re
 from itertools import pairwise
+from pathlib import Path
 
 import trio
 from hypothesis import given
@@ -66,6 +68,15 @@ def test_enabling_a_member_does_not_release_it_but_sharing_does(edges, name):
     enabled = [*edges, ("multi-user.target", "Wants", name)]
     assert scopes(enabled, "a.service", guarded=members)[0].members.keys() >= members
     assert name not in scopes(edges, "a.service", guarded=members, shared=(name,))[0].members
+
+
+def test_the_runner_keeps_the_boot_targets_loaded():
+    """systemd drops an unloaded target from WantedBy=, so that the host's units would look like mere dependencies."""
+    text = (Path(__file__).parents[2] / "packaging/systemd/totemd-services.service").read_text()
+    referenced = " ".join(re.findall(r"(?m)^ReloadPropagatedFrom=(.*)", text)).split()
+    assert {"default.target", "multi-user.target"} <= set(referenced)
+    # With a reload command, the reference would have an effect.
+    assert "ExecReload=" not in text
 
 
 def test_an_encrypted_disk_is_closed_with_its_mount():

@@ -294,7 +294,10 @@ class _Search:
         return unit.is_held or unit.name in self._request.guarded
 
     async def _started_at_boot_by(self, unit: Unit) -> str:
-        """Return the unit through which the host starts `unit` without the help of any service, or ""."""
+        """Return the unit through which the host starts `unit` without the help of any service, or "".
+
+        systemd names only the starters that it has loaded. totemd-services.service keeps those of the boot loaded.
+        """
         if unit.sets_up_network:
             return "network.target"
         first = sorted((*unit.pulled_by, *unit.triggered_by), key=lambda name: not name.endswith(".target"))
