@@ -14,6 +14,7 @@ import trio
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.admin import service_units
 from totemd.admin.monitoring import state as health_state
+from totemd.client.files import FileEntry
 from totemd.client.records import (
     ClusterWarning,
     HistoryEvent,
@@ -26,11 +27,14 @@ from totemd.client.records import (
 )
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.finding import Outcome, passed
+from totemd.diagnosis.health.firewall_checks import firewall
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import CHECKS, Verdict, concerns, diagnose, evaluate, verdict
 from totemd.files.store import disk
 from totemd.files.store.unwritten import Unwritten
+from totemd.firewall.shared import ENABLED
+from totemd.firewall.status import Shared
 from totemd.presentation.render import jsonable
 from totemd.releases import PREVIOUS, ClusterVersion, ProgramVersion
 from totemd.sim.verbs import NETWORK_ACTIONS
@@ -50,6 +54,13 @@ def healthy():
 def test_the_manual_has_every_anchor():
     lines = (Path(__file__).parents[2] / "docs/health.md").read_text().splitlines()
     assert [line[4:] for line in lines if line.startswith("### ")] == [check.id for check in CHECKS]
+
+
+@pytest.mark.parametrize(("writable", "code"), [(True, "firewall_rules.behind"), (False, "unknown.check")])
+def test_a_missing_firewall_report_is_a_fault_only_if_it_could_be_written_and_never_a_pass(healthy, writable, code):
+    enabled = Shared({ENABLED: FileEntry(ENABLED, "file", 1, 0, 0o644, "root", "root", 0, 1)})
+    state = replace(healthy, firewall=enabled, store=replace(STORE, writable=writable))
+    assert [result.code for result in firewall(state)] == [code]
 
 
 def test_a_fault_comes_before_a_clean_departure(healthy):

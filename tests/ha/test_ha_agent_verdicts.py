@@ -340,7 +340,7 @@ def test_a_monitor_waits_for_the_shared_files_unless_its_daemon_ends(agent, monk
 @pytest.mark.parametrize("stop", [0, 1])
 @pytest.mark.parametrize("probe", [1, -9])
 def test_only_a_stop_rules_out_a_copy_whose_probe_fails(agent, has_services, validation, stop, probe):
-    precursors = Precursors(has_services=has_services)
+    precursors = Precursors(has_services=True) if has_services else Precursors()
     agent.statuses = {"probe": probe, "validate-all": validation, "stop": stop}
     assert ocf.observe("a", True, precursors).suggests_copy
     assert is_stop_believed()

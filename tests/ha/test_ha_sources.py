@@ -192,6 +192,28 @@ def test_a_look_that_began_before_a_change_does_not_answer_for_it(kind):
     simulate(story)
 
 
+def test_a_burst_of_wake_ups_causes_few_examinations_of_the_host():
+    class Quick(OfHost):
+        async def examine(self, services):
+            self.calls.append(trio.current_time())
+            return {}
+
+    async def story(tasks):
+        source = Quick()
+        scheduler = Scheduler(tasks, pytest.fail)
+        scheduler.add(source)
+        Watching(tasks, None, watched(), scheduler)
+        await trio.sleep(1)
+        source.calls.clear()
+        for _ in range(20):
+            source.wake()
+            await trio.sleep(GATHER_S / 50)
+        await trio.sleep(1)
+        assert source.calls == pytest.approx([1, 1 + GATHER_S])
+
+    simulate(story)
+
+
 @pytest.mark.parametrize("standbys_max", [None, 200])
 def test_a_thousand_services_cost_a_host_wide_source_few_calls_and_two_tasks(standbys_max):
     async def story(tasks):

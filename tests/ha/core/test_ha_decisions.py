@@ -635,6 +635,14 @@ def test_the_adopter_keeps_its_units_once_and_nobody_overtakes_it(terms, late_s)
     assert cluster.run() == [2]
 
 
+@pytest.mark.parametrize("adopt", [0, 1, 3])
+def test_a_reservation_adopts_nothing_unless_the_definition_names_the_same_node(adopt):
+    cluster = RunnerWorld(revision=1, adopt=adopt, prefer=(2,))
+    cluster.put(f"{OWNERS}/web", encode(reservation(2, Terms())))
+    cluster.nodes[2].state = State.STRAY
+    assert cluster.run() == [2], "the units that it has found are stopped, and started anew"
+
+
 def test_an_adopter_that_cannot_claim_stops_its_units():
     cluster, adopter = to_adopt(Terms())
     adopter.term = ""

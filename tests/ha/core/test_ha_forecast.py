@@ -20,7 +20,7 @@ from totemd.documents import encode
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Fencing, Policy, Resources
 from totemd.ha.core.model.observation import maybe_present, unlikely
-from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, POLICY
+from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, OWNERS, POLICY
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.node.runner import Runner
@@ -29,6 +29,7 @@ from totemd.ha.core.ports import Power
 from totemd.ha.forecast.results import Event, Fate, MemoryShortage
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import View
+from totemd.ownership.migration import Migration
 from totemd.ownership.rules import Terms
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -237,6 +238,17 @@ def test_what_is_foreseen_happens_and_nothing_else(seed, event):
         service = view.service(name)
         is_ready = name in after and any(node.ready for node in service.nodes if node.nodeid == after[name])
         assert is_ready == (not service.no_takeover), name
+
+
+def test_a_guest_that_is_on_its_way_is_not_planned_another_move():
+    site = Site(0, 0, 0)
+    site.add("db", prefer=(3,), allow=(2, 3))
+    site.add("web", prefer=(1,), apart_from=("db",))
+    assert site.settle() == {"db": 3, "web": 1}
+    moving = replace(site.record, migration=Migration(source=1, target=2))
+    site.put(f"{OWNERS}/web", encode(moving))
+    assert site.placement.heir == 2
+    assert [row.name for row in site.view().forecast(3).services] == ["db"]
 
 
 def test_an_owner_that_cannot_read_the_files_follows_neither_a_drain_nor_a_failback():

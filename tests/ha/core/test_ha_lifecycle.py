@@ -10,6 +10,7 @@ from totemd.ha.core.lifecycle.contention import WARM_UP_S
 from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
 from totemd.ha.core.lifecycle.requests import Requests
 from totemd.ha.core.lifecycle.service import KILL_LEAD_S
+from totemd.ha.core.local.starts import START_SLOT_S, STARTS_MAX
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import Observation, unable
@@ -34,7 +35,8 @@ def test_the_limits_are_those_of_the_specification():
     for phrase in (
         f"first look at changed units | {waits.LOOK_S:g} s",
         f"the same refuge for {retreat.WAIT_S:g} s without a break",
-        f"with `no-carrier`, for {retreat.CARRIER_WAIT_S:g} s",
+        f"for {retreat.CARRIER_WAIT_S:g} s, if `no-carrier` has lasted",
+        f"starts at most {STARTS_MAX} services with units at once. A start counts for at most {START_SLOT_S:g} s",
         f"within the last {retreat.RETREAT_EXPIRY_S / 60:g} minutes, it waits {retreat.REPEAT_WAIT_S:g} s",
     ):
         assert phrase in chapter

@@ -40,6 +40,19 @@ def test_polls_reach_only_what_a_node_owns_and_a_copy_is_still_stopped(monkeypat
     assert cluster.nodes[2].state is State.STOPPED
 
 
+def test_a_cluster_at_rest_makes_no_new_plan(monkeypatch):
+    cluster, _ = running(5)
+    cluster.run(10)
+    plans = []
+    original = runner.plan
+    monkeypatch.setattr(runner, "plan", lambda *arguments: plans.append(arguments) or original(*arguments))
+    cluster.run(10)
+    assert not plans
+    cluster.change(started=False)
+    cluster.run()
+    assert plans
+
+
 def test_a_claim_after_a_long_sleep_counts_from_the_last_poll():
     cluster = RunnerWorld(started=False, prefer=(1,))
     cluster.run(100)

@@ -5,7 +5,7 @@ from test_ha_decisions import Node, RunnerWorld, Workload
 
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.core.guests.arrival import HOLD_S, UNCLAIMED_S, URGENT_S
-from totemd.ha.core.guests.departure import LEAVING_S, READY_S
+from totemd.ha.core.guests.departure import LEAVING_S, READY_S, why_not_live
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.local.starts import STARTS_MAX
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
@@ -93,11 +93,11 @@ class Site(RunnerWorld):
 
     is_shutting_down = False
 
-    def __init__(self, *others, old_node=0, **settings):
+    def __init__(self, *others, old_nodes=(), **settings):
         super().__init__()
         self.nodes = {nodeid: Hypervisor(self, nodeid) for nodeid in self.nodes}
-        if old_node:
-            self.nodes[old_node].version = "0.4.0"
+        for nodeid in old_nodes:
+            self.nodes[nodeid].version = "0.4.0"
         for name in ("web", *others):
             self.add(name, **settings)
         assert set(self.run()) == {1}
@@ -281,8 +281,25 @@ def test_a_copy_begins_only_once_the_plan_can_count_its_target(monkeypatch):
     assert site.copies == {"web": 2}
 
 
+def test_a_guest_is_saved_if_the_record_of_its_target_does_not_come_back(monkeypatch):
+    site = Site()
+    site.put(POLICY, encode(Policy(drained=(1,))))
+    site.run(0.1, steps=1)
+    monkeypatch.setattr(Runner, "observe", lambda *_: None)
+    site.wait(READY_S - 1)
+    assert site.source.purpose is None
+    site.run()
+    assert site.source.purpose is Purpose.MOVE
+    assert not site.copies
+
+
+def test_a_refusal_names_the_first_of_several_outdated_nodes():
+    site = Site(old_nodes=(2, 3))
+    assert "<2>" in why_not_live(site.placement, None, "<{}>".format)
+
+
 def test_beside_the_previous_release_a_move_saves_and_resumes():
-    site = Site(old_node=3)
+    site = Site(old_nodes=(3,))
     site.request(2, Manner.LIVE)
     site.assert_stays("on n3 is older than release 0.5")
     assert site.request(2) == [2]
@@ -463,6 +480,19 @@ def test_a_guest_that_its_target_cannot_start_resumes_on_the_source(cause):
     site.assert_stays("n2 did not resume it, and it came back after a pause of 0.25 s")
 
 
+def test_a_drained_source_finishes_a_slow_resume_although_another_node_becomes_able():
+    site = Site(allow=(1, 2))
+    site.drain(1)
+    site.guest(2).after_start = State.FAILED
+    site.source.after_start = State.STARTING
+    site.source.complete()
+    assert site.run() == [2, 2, 1]
+    site.edit(allow=(1, 2, 3))
+    assert site.wait(URGENT_S + 2 * READY_S) == []
+    assert site.source.state is State.STARTING
+    assert site.source.purpose is None
+
+
 def test_a_drained_source_leaves_such_a_guest_to_a_third_node():
     site = Site()
     site.drain(1)
@@ -588,7 +618,7 @@ def test_a_guest_that_keeps_starting_moves_by_a_stop():
 
 
 def test_a_failed_guest_leaves_even_a_node_that_is_drained_live():
-    site = Site(old_node=3)
+    site = Site(old_nodes=(3,))
     site.drain(1, manner=Manner.LIVE)
     site.source.after_start = State.FAILED
     site.source.state = State.FAILED

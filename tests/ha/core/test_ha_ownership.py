@@ -133,6 +133,16 @@ def test_only_a_conclusive_poll_starts_the_wait_for_a_takeover(lease, sent_at, c
     assert not view.may_claim(100.0)
 
 
+def test_the_poll_that_starts_the_wait_is_news_even_if_its_reply_is_the_same():
+    view = Ownership(Contender("b", 2), pytest.fail)
+    view.observe(OwnerRecord(Contender("a", 1), Terms()), 5, Terms(), 0.5, 1.0)
+    lease = LeaseState("t", True, "", {})
+    assert view.polled(lease, 0.8, 1.1)
+    assert not view.polled(lease, 0.9, 1.2)
+    assert view.polled(lease, 1.3, 1.4)
+    assert not view.polled(lease, 1.5, 1.6)
+
+
 @pytest.mark.parametrize(("found", "version"), [(None, 0), (None, 9), (OwnerRecord(Contender(), Terms(), 2), 9)])
 def test_a_deleted_invalid_or_restored_record_binds_for_the_last_owners_terms(found, version):
     view, terms = Ownership(Contender("b", 2), pytest.fail), Terms(30.0)
