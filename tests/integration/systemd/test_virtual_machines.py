@@ -606,7 +606,7 @@ def test_a_trial_leaves_the_files_of_the_running_guest_alone(site):
     # There, any attempt to open a file for writing fails the trial.
     with broken(site, target, "mount -o remount,bind,ro /srv/guests", "mount -o remount,bind,rw /srv/guests"):
         assert "is running" in site.move(node)
-        assert re.search(f"On {target}: +ready", site.shell(node, "totemctl service status vm1"))
+        site.wait_for_status(f"On {target}: +ready")
     with broken(site, third, *BREAKAGES["bridge"][:2]):
         site.wait_for_status(f"On {third}: +unavailable: .*bridge")
     site.wait_for_status(f"On {third}: +ready")
