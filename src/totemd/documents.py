@@ -45,6 +45,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "migration_network",
     "migration_timeout_s",
     "needs_stop_command",
+    "payloads",
     "ran_with",
     "stall_timeout_s",
     "unfenced_disk",

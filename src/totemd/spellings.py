@@ -65,7 +65,9 @@ An alias of a change must have only one possible meaning. `node stop` could mean
 SHORT_OPTIONS: Final = {"--all": "-a", "--count": "-n", "--limit": "-n", "--output": "-o", "--yes": "-y"}
 """The short form that an option has in every command. -f means --follow, so --force has none."""
 
-LATER_OPTIONS: Final = frozenset({"--change-id", "--fixed-startup", "--save", "--secret", "--stall-timeout"})
+LATER_OPTIONS: Final = frozenset(
+    {"--change-id", "--fixed-startup", "--payload", "--save", "--secret", "--stall-timeout"}
+)
 """Options that were added beside released ones with the same first letters.
 
 An abbreviation keeps meaning the older option, because scripts may use it.

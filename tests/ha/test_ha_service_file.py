@@ -129,6 +129,7 @@ VALUES = {key: BY_TYPE.get(type(default)) for key, default in DEFAULTS.items()} 
     "units": tuples("a\\x2db.mount", "ha-qemu@vm.service", "x" * 200 + ".timer").map(lambda more: ("a.service", *more)),
     "addresses": tuples("192.0.2.10/24", "2001:DB8:0::1/64"),
     "shared": tuples("z.target", "b.service"),
+    "payloads": tuples("docker:web", "compose:shop/db", "libvirt:a guest"),
     "check": st.just('http://a/"#x'),
     "check_command": TEXT.map("x{}".format),
     "follow": st.sampled_from(["HTTP://a/", "check-command"]),

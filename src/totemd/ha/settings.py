@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 from totemd.documents import InvalidDocument
 from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, Fencing, Resources
 from totemd.ha.core.model.memory import format_mib
+from totemd.ha.core.model.payload_names import FORMS
 from totemd.record import record, replace
 from totemd.releases import Release
 
@@ -60,7 +61,7 @@ _ORDER: Final = "Order"
 _CHECKS: Final = "Check timing"
 _STOPS: Final = "Stopping and fencing"
 _MIGRATION: Final = "Live migration"
-_HOST: Final = "Interface and shared units"
+_HOST: Final = "Interface, shared units and payloads"
 
 # fmt: off
 SETTINGS: Final = (
@@ -145,6 +146,10 @@ SETTINGS: Final = (
     Setting("shared", "shared", Kind.UNITS, "Shared units",
             "units that the service pulls in, but that may run on every node",
             _HOST, Release(0, 3), title="Shared"),
+    Setting("payloads", "payload", Kind.LIST, "Payloads",
+            f"the containers and guests that the units start, which totemd stops on every other node: {FORMS} "
+            "(default: those that are seen to start with the units)",
+            _HOST, Release(0, 6), metavar="KIND:NAME"),
 )
 # fmt: on
 BY_KEY: Final = {setting.key: setting for setting in SETTINGS}

@@ -5,12 +5,14 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from enum import StrEnum
 from ipaddress import ip_address, ip_interface, ip_network
+from itertools import combinations
 from typing import Final
 from urllib.parse import urlsplit
 from zlib import crc32
 
 from totemd.documents import InvalidDocument
 from totemd.ha.core.model.memory import MEMORY_MAX_MIB
+from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.warning_kinds import MOUNT
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICE_RELATIONS_MAX
@@ -277,6 +279,12 @@ class Definition:
     """The most that a live migration sends, in Mbit/s; 0 for a limit that protects the ring."""
     migration_timeout_s: float = MIGRATION_TIMEOUT_S
     """How long the copy of the memory may take."""
+    payloads: tuple[str, ...] = ()
+    """The containers and guests that the units start, each as KIND:NAME. A change takes effect without a restart."""
+
+    @property
+    def named_payloads(self) -> tuple[PayloadName, ...]:
+        return tuple(map(PayloadName.parse, self.payloads))
 
     def fenceable_among(self, devices: Collection[NodeId]) -> Collection[NodeId]:
         """Return those of the nodes with `devices` that may be powered off for this service."""
@@ -309,6 +317,16 @@ class Definition:
         if self.follow:
             self._validate_follow()
         self._validate_migration()
+        self._validate_payloads()
+
+    def _validate_payloads(self) -> None:
+        if len(self.payloads) > SERVICE_PARTS_MAX:
+            raise InvalidDocument(f"a service can name at most {SERVICE_PARTS_MAX} payloads")
+        for one, other in combinations(self.named_payloads, 2):
+            if one.overlaps(other):
+                raise InvalidDocument(f"the payloads {one} and {other} name the same thing: leave one of them out")
+        if self.payloads and not self.resources.units:
+            raise InvalidDocument("--payload needs --unit: totemd stops a payload, but only a unit starts it")
 
     def _validate_migration(self) -> None:
         if self.migration_network and not _is_subnet(self.migration_network):
