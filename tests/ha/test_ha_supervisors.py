@@ -234,7 +234,7 @@ def test_the_guard_and_the_runner_agree_on_a_compose_project(host, command, file
     host.container("other-file", own | {"project.config_files": "other.yml"})
     host.container("other-project", own | {"project": "staging"})
     host.container("other-directory", own | {"project.working_dir": "/opt/rd1"})
-    listing = trio.run(host.manage(unit_of(command, WorkingDirectory=str(directory)))._look)
+    listing = trio.run(host.manage(unit_of(command, WorkingDirectory=str(directory))).tracker.look)
     assert {guest.name for guest in listing.active()} == set(expected.split()) == host.skipped_by_docker()
 
 

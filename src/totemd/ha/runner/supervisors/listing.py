@@ -1,0 +1,72 @@
+"""Finds the containers and guests on this host that a service's installed claims cover. Everything here blocks."""
+
+from collections.abc import Collection, Iterable, Mapping
+
+from totemd.ha.host_files import ServiceFiles
+from totemd.ha.runner.supervisors import engines, guards
+from totemd.ha.runner.supervisors.claims import (
+    Claim,
+    any_unnamed,
+)
+from totemd.ha.runner.supervisors.engines import Guest
+
+
+def covered(claims: Iterable[Claim], guest: Guest) -> bool:
+    return any(claim.covers(guest.supervisor, guest.description) for claim in claims)
+
+
+def list_covered(claims: Collection[Claim]) -> list[Guest]:
+    supervisors = sorted({claim.supervisor for claim in claims})
+    return [guest for name in supervisors for guest in engines.guests(name) if covered(claims, guest)]
+
+
+def unnamed_of(claims: Iterable[Claim]) -> set[Claim]:
+    return {any_unnamed(claim.supervisor) for claim in claims if claim.is_mark}
+
+
+def has_started(service: str) -> bool:
+    """Return whether a runner has started a service here, and has yet to verify its stop."""
+    return ServiceFiles(service).environment.exists()
+
+
+class Listing:
+    """The guests that the installed claims of one service cover. Blocks, and raises OSError and OperatorError."""
+
+    def __init__(self, holders: Mapping[str, str]) -> None:
+        self.guests: dict[Guest, str] = {}
+        """Each with the last unit in the order of stopping that claims it."""
+        self.shared: set[str] = set()
+        """The units with a guest that another service claims too."""
+        self.unnamed: dict[str, list[Guest]] = {}
+        """By unit, the containers that it may have left. They may be somebody else's, and are never stopped."""
+        self.is_started = False
+        self.may_resume = False
+        installed = guards.read_claims() if holders else {}
+        own = {unit: installed[holder] for unit, holder in holders.items() if holder in installed}
+        if not own:
+            return
+        service = guards.service_of(holders[next(iter(own))])
+        self.is_started = has_started(service)
+        all_own = {claim for claims in own.values() for claim in claims}
+        for guest in list_covered(all_own | unnamed_of(all_own)):
+            unit = next((unit for unit in reversed(own) if covered(own[unit], guest)), "")
+            claimants = {guards.service_of(holder) for holder, claims in installed.items() if covered(claims, guest)}
+            if not claimants:
+                self._add_unnamed(guest, own)
+            if not unit:
+                continue
+            rivals = claimants - {service, ""}
+            if rivals:
+                self.shared.add(unit)
+            if not any(map(has_started, rivals)):
+                self.guests[guest] = unit
+        if self.is_started and not self.active() and any(guest.may_resume for guest in self.guests):
+            self.may_resume = engines.is_docker_starting()
+
+    def _add_unnamed(self, guest: Guest, own: Mapping[str, Collection[Claim]]) -> None:
+        for unit, claims in own.items():
+            if covered(unnamed_of(claims), guest):
+                self.unnamed.setdefault(unit, []).append(guest)
+
+    def active(self) -> dict[Guest, str]:
+        return {guest: unit for guest, unit in self.guests.items() if guest.is_active}
