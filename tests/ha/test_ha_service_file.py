@@ -309,6 +309,48 @@ def test_a_part_passes_only_from_a_stopped_service(cluster):
     assert cluster.inquiries[0].beside == (Neighbour("db", ("web.service",)),)
 
 
+def test_a_payload_is_named_without_a_restart_once_all_nodes_obey_it(cluster):
+    cluster.define("web", on=1)
+    text = WEB + 'payload = ["compose:shop/web", "libvirt:a guest"]'
+    cluster.refuses(text, "line 3.*cluster version 0.6")
+    cluster.version = "0.6.0"
+    assert cluster.apply(text, is_token=True) == {"web": "none"}
+    assert cluster.inquiries[0].definition.payloads == ("compose:shop/web", "libvirt:a guest")
+    cluster.refuses(WEB + 'payload = "shop"', "line 3.*compose:PROJECT")
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [("docker:a", "docker:a"), ("compose:a", "compose:a/db"), ("compose:a/db", "compose:a")],
+)
+def test_a_payload_belongs_to_one_service_and_passes_only_from_a_stopped_one(first, second):
+    cluster = Cluster("0.6.0")
+    both = f'{DB}payload = "{first}"\n{WEB}payload = "{second}"'
+    passed = f'{DB}{WEB}payload = "{second}"'
+    cluster.refuses(both, "belongs to service db", force=True)
+    cluster.define("db", on=1, payloads=(first,))
+    cluster.refuses(both, "service web: .*belongs to service db", force=True)
+    cluster.refuses(passed, "service stop db", force=True)
+    cluster.define("db", started=False, payloads=(first,))
+    assert cluster.apply(passed) == {"db": "none", "web": "start"}
+    # A definition that was written by hand is not obeyed.
+    cluster.define("worker", payloads=(first,))
+    assert list(cluster.view().snapshot.invalid) == [f"{DEFINITIONS}/worker"]
+
+
+def test_services_can_divide_a_compose_project():
+    cluster = Cluster("0.6.0")
+    text = f'{DB}payload = "compose:a/db"\n{WEB}payload = ["compose:a/web", "docker:a"]'
+    assert cluster.apply(text) == {"db": "start", "web": "start"}
+
+
+def test_a_payload_stays_named_while_an_absent_owner_may_run_it():
+    cluster = Cluster("0.6.0")
+    cluster.define("web", on=9, payloads=("compose:a/db",))
+    cluster.refuses(WEB, "compose:a/db may still be active")
+    assert cluster.apply(WEB + 'payload = "compose:a"').keys() == {"web"}
+
+
 @pytest.mark.parametrize("rest", ["", DB])
 def test_a_pulled_in_unit_counts_as_free_only_while_its_service_stays_stopped(cluster, rest):
     def start():

@@ -47,8 +47,8 @@ WARNINGS = {
 }
 
 
-def assessment(faults, resources):
-    """Return what a host finds, given its faults: missing, harms, active, and those in WARNINGS."""
+def assessment(faults, resources, payloads=()):
+    """Return what a host finds, given its faults: missing, harms, active, payload, lookalike, and those in WARNINGS."""
     members = (ManagedUnit(f"member-{unit}", f"part of {unit}") for unit in resources.units)
     disks = tuple(unit for unit in resources.units if unit.endswith("disk.mount"))
     unfenced = (Caveat(f"mount:{unit}", f"{unit} is a mount") for unit in disks)
@@ -66,6 +66,8 @@ def assessment(faults, resources):
         running="active" in faults,
         check_failure="HTTP status 503" if "replica" in faults else "",
         why_not_live="no port is free" if "no port" in faults else "",
+        payloads=payloads if "payload" in faults else (),
+        barring_payloads=("docker:lookalike",) if "lookalike" in faults else (),
     )
 
 
@@ -226,7 +228,7 @@ class FakeHost:
             await anyio.sleep_forever()
         if "buggy" in self.faults:
             raise RuntimeError("a bug")
-        return assessment(self.faults, inquiry.definition.resources)
+        return assessment(self.faults, inquiry.definition.resources, inquiry.definition.payloads)
 
     def write(self, path, data, *rest):
         self.files.write(path, data, *rest)

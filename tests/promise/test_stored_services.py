@@ -122,6 +122,16 @@ def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(site: Site, re
     wait_for("the takeover", lambda: site.starts("web") == ["ling", "tope"], 60)
 
 
+@from_the_previous_release
+def test_a_service_with_named_payloads_runs_and_moves_after_a_downgrade(site: Site, released: Installed) -> None:
+    site.restart_all(PRESENT)
+    site.ask(PRESENT, "service add web --unit nginx --payload docker:web --prefer ling --grace 60")
+    site.restart(2, released)
+    site.ask(PRESENT, "service move web tope")
+    site.ask(released, "service move web hake")
+    assert site.starts("web") == ["ling", "tope", "hake"]
+
+
 def test_a_witness_remembers_which_node_is_stale(released: Installed, tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("w")
     with (

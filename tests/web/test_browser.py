@@ -176,10 +176,14 @@ def test_the_routine_tasks(page, cluster, hosts, device, tmp_path):
     user.type("Floating addresses", "192.0.2.10/24")
     user.activate(page.get_by_text("Placement"))
     user.choose("First choice", "tope")
+    payloads = [f"docker:{name}", f"libvirt:{name}, a guest"]
+    user.activate(page.get_by_text("Interface, shared units and payloads"))
+    user.type("Payloads", ", ".join(payloads))
     user.press("Preview")
     page.locator("#action-details", has_text="member-nginx.service (part of nginx.service)").wait_for()
     cluster.api("GET", f"/services/{name}", status=404)
     finish("Add", "add-service")
+    assert cluster.api("GET", f"/services/{name}").body["definition"]["payloads"] == payloads
     assert owner() == ("running", "tope")
 
     user.press("Move to ling")

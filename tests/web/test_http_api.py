@@ -308,7 +308,7 @@ def test_services_are_managed_and_monitored(cluster, api):
         ]
 
     settings = {"units": ["nginx.service"], "prefer": [2], "grace_s": 60}
-    for invalid in ({"units": ["a b"]}, {"allow": [9]}, {"stop_s": -1}, {"addresses": ["x"]}):
+    for invalid in ({"units": ["a b"]}, {"allow": [9]}, {"stop_s": -1}, {"addresses": ["x"]}, {"payloads": ["x"]}):
         api("PUT", "/services/web", settings | invalid, status=422)
     api("POST", "/services/web/start", status=404)
     api("POST", "/nodes/9/drain", status=404)
@@ -323,6 +323,7 @@ def test_services_are_managed_and_monitored(cluster, api):
         assert change("PUT", "/services/web", settings) == (False, ("running", "ling"))
         for method, path, body in (
             ("PATCH", "", {"check_failures": 5}),
+            ("PATCH", "", {"payloads": ["docker:web"]}),
             ("POST", "/restart", None),
             ("POST", "/acknowledge", None),
             ("POST", "/acknowledge", {"undo": True}),

@@ -81,6 +81,8 @@ def service_fields(definition: Definition | None, names: Mapping[int, str]) -> l
             # A removed node stays visible, so that it can be deselected.
             known = {nodeid: f"node {nodeid}" for nodeid in values[key]} | dict(names)
             field["choices"] = sorted(known.items())
+        if key == "payloads":
+            field["kind"] = "payloads"
         if setting.choices:
             field["kind"] = "choice"
             field["choices"] = [(choice, choice) for choice in setting.choices]

@@ -130,17 +130,17 @@ def test_a_part_belongs_to_the_first_service_that_lists_it():
     proposed = snapshot.with_definitions({"k": other, "a": other, "z": other})
     assert [one.user_of("a.service") for one in (snapshot, proposed)] == ["m", ""]
     assert [one.user_of("b.service") for one in (snapshot, proposed)] == ["", "k"]
-    proposed.check_room("k", other.resources)
+    proposed.check_room("k", other)
     for name in "az":
         with pytest.raises(InvalidDocument):
-            proposed.check_room(name, other.resources)
+            proposed.check_room(name, other)
 
 
 def test_a_full_cluster_takes_no_new_service_but_a_change_of_one():
     full = Snapshot({}).with_definitions(dict.fromkeys(names(SERVICES_MAX), Definition(Resources())))
-    full.check_room("s0", WEB.resources)
+    full.check_room("s0", WEB)
     with pytest.raises(InvalidDocument):
-        full.check_room("new", WEB.resources)
+        full.check_room("new", WEB)
 
 
 def test_the_timeouts_that_an_older_definition_omits():

@@ -33,7 +33,7 @@ def test_a_name_is_printed_as_it_was_typed(text, parts):
         *("", "web", "docker", "docker:", ":web", "lxc:web", "Docker:web", "docker:" + "a" * 250),
         *("docker:nginx:latest", "docker:library/nginx", "docker:a b", "docker:-a", "podman:web*", "podman:a\n"),
         *("compose:Shop", "compose:/srv/shop", "compose:shop/", "compose:shop/a/b", "compose:shop/a,b"),
-        *("libvirt:a/b", "libvirt: a", "libvirt:a\nb", "libvirt:vm*"),
+        *("libvirt:a/b", "libvirt: a", "libvirt:a\nb", "libvirt:vm*", "libvirt:a,libvirt:b"),
     ],
 )
 def test_what_cannot_be_a_name_is_refused(text):

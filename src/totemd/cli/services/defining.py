@@ -60,6 +60,9 @@ def preview_lines(preview: Preview) -> Iterator[str]:
     for node in preview.nodes:
         if node.nodeid == preview.adopt:
             yield f"Keeps running on {node.name}, without a restart"
-    yield from (f"Stops on {line}" for line in by_text((node.name, ", ".join(node.stops)) for node in preview.nodes))
+    for line in by_text((node.name, ", ".join(node.stops + node.stopped_payloads)) for node in preview.nodes):
+        yield f"Stops on {line}"
+    for line in by_text((node.name, ", ".join(node.barring_payloads)) for node in preview.nodes):
+        yield f"Is not stopped, and bars a start elsewhere while it runs on {line}"
     yield preview.failover
     yield from preview.failed_check

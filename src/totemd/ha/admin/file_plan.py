@@ -11,10 +11,11 @@ from totemd.ha.admin.access import Writes, check_writable, fits_one_transaction
 from totemd.ha.admin.defining import definition_writes
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import is_at_rest, removal, stop_request
-from totemd.ha.admin.settings import applied, needs_inquiry, validate, validate_change
+from totemd.ha.admin.settings import applied, needs_inquiry, payloads_beyond, validate, validate_change
 from totemd.ha.core.model.definitions import Definition, same_resources
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import written_settings
@@ -184,19 +185,27 @@ class FilePlan:
                 text = f"--acknowledge takes {UNFENCED_DISK} or an id from `totemctl service status`, not {warning!r}"
                 raise Refused("invalid", text)
         for part in sorted(new.resources.exclusive - old.resources.exclusive):
-            self._check_handover(part)
+            giver = self.view.snapshot.user_of(part)
+            is_dropped = giver in self.changed and part not in self.changed[giver].resources.exclusive
+            self._check_handover(part, giver, is_dropped=is_dropped)
+        for payload in payloads_beyond(new, old):
+            self._check_payload_handover(name, payload)
         validate(self.view, name, new, self._future)
         validate_change(self.view, name, new, self._future)
         check_writable(self.view, [f"{DEFINITIONS}/{name}"])
 
-    def _check_handover(self, part: str) -> None:
+    def _check_payload_handover(self, name: str, payload: PayloadName) -> None:
+        for giver in self.view.snapshot.namers_of(payload).values():
+            is_dropped = giver in self.changed and not any(map(payload.overlaps, self.changed[giver].named_payloads))
+            if giver != name:
+                self._check_handover(str(payload), giver, is_dropped=is_dropped)
+
+    def _check_handover(self, part: str, giver: str, *, is_dropped: bool) -> None:
         """Nothing orders one service's stop before another's start, so the part could be active on two nodes."""
-        giver = self.view.snapshot.user_of(part)
         if giver in self.unlisted and giver not in self.pruned:
             text = f"{part} already belongs to service {giver}, which is not in the file"
             advice = f"to rename or replace {giver}, run `totemctl service stop {giver}`, and apply with --prune"
             raise Refused("invalid", f"{text}; {advice}")
-        is_dropped = giver in self.changed and part not in self.changed[giver].resources.exclusive
         if (is_dropped or giver in self.pruned) and not is_at_rest(self.view, giver):
             text = f"{part} can be taken from service {giver} only while that is stopped"
             raise Refused("invalid", f"{text}: first run `totemctl service stop {giver}`")

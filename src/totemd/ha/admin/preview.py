@@ -46,6 +46,10 @@ class NodePreview:
     units: tuple[ManagedUnit, ...]
     stops: tuple[str, ...]
     """The active units that would be stopped."""
+    stopped_payloads: tuple[str, ...] = ()
+    """The running containers and guests that would be stopped, each as KIND:NAME."""
+    barring_payloads: tuple[str, ...] = ()
+    """Those that may be the service's. They would keep running, and bar its start on the other nodes."""
 
 
 @record
@@ -82,14 +86,11 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
     if name not in view.names and not found:
         adopt = next((nodeid for nodeid in (*new.prefer, *able) if nodeid in able and answers[nodeid].running), None)
     for index, node in enumerate(nodes):
-        stops = node.stops
         if node.nodeid == adopt:
-            stops = ()
+            nodes[index] = _undisturbed(node)
         elif old and found and found.owner.nodeid == node.nodeid:
-            current = (unit.name for one in view.service(name).nodes if one.nodeid == node.nodeid for unit in one.units)
             stays = node.allowed and same_parts(old, new)
-            stops = () if stays else (*(tuple(current) or old.resources.units), *stops)
-        nodes[index] = replace(node, stops=tuple(dict.fromkeys(stops)))
+            nodes[index] = _undisturbed(node) if stays else _with_present_parts(view, name, old, node)
     refusals = list(_refusals(view, nodes, answers))
     units = (*new.resources.units, *(unit.name for node in nodes for unit in node.units))
     if len(nodes) == 2 and not view.ring.witness and resources_of(units):
@@ -115,6 +116,19 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         failover = f"Failover: not automatic, because {UNFENCED_CAUSE}"
     failed_check = tuple(_failed_check(new, can_move=len(able) > 1))
     return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover, failed_check)
+
+
+def _undisturbed(node: NodePreview) -> NodePreview:
+    return replace(node, stops=(), stopped_payloads=(), barring_payloads=())
+
+
+def _with_present_parts(view: View, name: str, old: Definition, owner: NodePreview) -> NodePreview:
+    """Add what the owner stops of the present definition. Its answer is only about the new one."""
+    service = view.service(name)
+    current = [unit.name for node in service.nodes if node.nodeid == owner.nodeid for unit in node.units]
+    stops = dict.fromkeys((*(current or old.resources.units), *owner.stops))
+    payloads = dict.fromkeys((*old.payloads, *owner.stopped_payloads))
+    return replace(owner, stops=tuple(stops), stopped_payloads=tuple(payloads))
 
 
 def _why_no_takeover(view: View, name: str, new: Definition, nodeid: NodeId, units: Sequence[ManagedUnit]) -> str:
@@ -171,7 +185,9 @@ def _on_node(view: View, new: Definition, nodeid: NodeId, answer: Assessment | N
         problem="the node is drained" if nodeid in view.snapshot.policy.drained else printable(answer.problem),
         warnings=shown_warnings(answer.warnings, new),
         units=shown_units(answer.units),
-        stops=tuple(map(printable, (*answer.active, *answer.dependents))),
+        stops=tuple(dict.fromkeys(map(printable, (*answer.active, *answer.dependents)))),
+        stopped_payloads=tuple(map(printable, answer.payloads)),
+        barring_payloads=tuple(map(printable, answer.barring_payloads)),
     )
 
 

@@ -10,6 +10,7 @@ from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.order import check_acyclic
 from totemd.ha.admin.requests import changeable, require
 from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, same_resources, validate_name
+from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.signals import lookalikes
 from totemd.ha.settings import (
     BLANK,
@@ -68,7 +69,14 @@ def needs_inquiry(old: Definition | None, new: Definition) -> bool:
         or new.follow not in ("", old.follow)
         or (old.allow, old.terms.watchdog_s) != (new.allow, new.terms.watchdog_s)
         or old.fencing != new.fencing
+        or set(old.payloads) != set(new.payloads)
     )
+
+
+def payloads_beyond(definition: Definition, other: Definition) -> list[PayloadName]:
+    """Return the payloads that `definition` names, except those that `other` names whole."""
+    others = other.named_payloads
+    return [payload for payload in definition.named_payloads if not any(one.covers(payload) for one in others)]
 
 
 def _new_features(old: Definition | None, new: Definition) -> Iterator[Feature]:
@@ -119,9 +127,12 @@ def validate_change(view: View, name: str, new: Definition, future: View | None 
     if old is not None:
         changeable(view, name)
         # An absent owner may still use the dropped parts, and another service could start them at once.
-        found, dropped = view.held(name), ", ".join(sorted(old.resources.exclusive - new.resources.exclusive))
+        found = view.held(name)
+        dropped = sorted(old.resources.exclusive - new.resources.exclusive)
+        dropped += map(str, payloads_beyond(old, new))
         if dropped and found and found.owner.instance not in view.present:
-            text = f"{dropped} may still be active on {view.label(found.owner.nodeid)}, which does not respond"
+            owner = view.label(found.owner.nodeid)
+            text = f"{', '.join(dropped)} may still be active on {owner}, which does not respond"
             raise Refused("invalid", f"{text}: wait for the takeover, or run `totemctl service stop {name}`")
 
 
@@ -133,7 +144,7 @@ def validate(view: View, name: str, settings: Definition, future: View | None = 
         settings.terms.validate()
         settings.supervision.validate()
         decode(Definition, encode(settings))
-        future.snapshot.check_room(name, settings.resources)
+        future.snapshot.check_room(name, settings)
     except InvalidDocument as error:
         raise Refused("invalid", str(error)) from None
     known = {node.nodeid for node in view.nodes}

@@ -38,6 +38,11 @@ const CONTROLS = {
     const control = input(field, { value: (field.value ?? []).join(" ") });
     return [control, () => control.value.split(/[\s,]+/).filter(Boolean)];
   },
+  // A guest's name may have spaces and commas, so only the next kind ends it.
+  payloads(field) {
+    const control = input(field, { value: (field.value ?? []).join(" ") });
+    return [control, () => control.value.trim().split(/[\s,]+(?=(?:docker|podman|compose|libvirt):)/).filter(Boolean)];
+  },
   boolean(field) {
     const control = input(field, { type: "checkbox", checked: Boolean(field.value) });
     return [control, () => control.checked];

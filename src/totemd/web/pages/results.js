@@ -27,7 +27,8 @@ export function servicePreview({ changed, preview, warnings }) {
     ...byText(preview.nodes, (node) => node.units.map(unitText).join(", ")).map((line) => `Manages on ${line}`),
     ...preview.addresses.map((address) => `Adds on the owner: ${address}`),
     ...preview.nodes.filter((node) => node.nodeid === preview.adopt).map((node) => `Keeps running on ${node.name}, without a restart`),
-    ...byText(preview.nodes, (node) => node.stops.join(", ")).map((line) => `Stops on ${line}`),
+    ...byText(preview.nodes, (node) => [...node.stops, ...(node.stopped_payloads ?? [])].join(", ")).map((line) => `Stops on ${line}`),
+    ...byText(preview.nodes, (node) => node.barring_payloads?.join(", ")).map((line) => `Is not stopped, and bars a start elsewhere while it runs on ${line}`),
     preview.failover,
     ...(preview.failed_check ?? []),
   ];

@@ -104,3 +104,7 @@ class Assessment:
     """Why the guests that run here cannot be saved. Follows "because"."""
     mounted_disks: tuple[str, ...] = ()
     """The devices and images that `units` mount."""
+    payloads: tuple[str, ...] = ()
+    """The running containers and guests that totemd stops unless this node owns the service, each as KIND:NAME."""
+    barring_payloads: tuple[str, ...] = ()
+    """Those that only fit what the units seem to start. They are never stopped, but bar a start on other nodes."""

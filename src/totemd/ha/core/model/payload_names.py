@@ -24,6 +24,7 @@ _PROJECT: Final = re.compile(r"[a-z0-9_-][a-z0-9_.-]*")
 _SERVICE: Final = re.compile(r"[A-Za-z0-9_.-]+")
 _GUEST: Final = re.compile(r"[^/*?\s]([^/*?]*[^/*?\s])?")
 """libvirt allows wildcard characters, but whoever types one expects a pattern."""
+_SECOND_NAME: Final = re.compile(rf"[\s,]({'|'.join(PayloadKind)}):")
 
 
 @record
@@ -58,6 +59,8 @@ class PayloadName:
         """Describe a valid name, unless this is one."""
         if len(str(self)) > _LENGTH_MAX:
             return f"at most {_LENGTH_MAX} characters"
+        if _SECOND_NAME.search(str(self)):
+            return "one payload; repeat --payload for each"
         if self.kind is PayloadKind.COMPOSE:
             if not _PROJECT.fullmatch(self.name):
                 return "the project's name in lower case, not its directory or file, like compose:shop"

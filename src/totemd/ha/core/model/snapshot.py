@@ -6,9 +6,10 @@ from functools import cached_property
 from typing import TypeAlias
 
 from totemd.documents import InvalidDocument, decode
-from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, Resources, validate_name
+from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, validate_name
 from totemd.ha.core.model.entries import with_conditions
 from totemd.ha.core.model.paths import AMENDMENTS, DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, amendment_path
+from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import Amendment, DeviceReport, Fitness, NodeReport
 from totemd.ids import NodeId
 from totemd.limits import SERVICES_MAX
@@ -29,6 +30,7 @@ class ParsedFile:
         self.document: Document | None = None
         self.error = ""
         self.exclusive: list[str] = []
+        self.payloads: tuple[PayloadName, ...] = ()
         self.fitness: dict[str, Fitness] = {}
         try:
             validate_name(self.name)
@@ -49,6 +51,7 @@ class ParsedFile:
             elif directory == DEFINITIONS:
                 self.document = definition = decode(Definition, data)
                 self.exclusive = sorted(definition.resources.exclusive)
+                self.payloads = definition.named_payloads
         except InvalidDocument as error:
             self.error = str(error)
 
@@ -80,6 +83,8 @@ class Snapshot:
         self.exposed: set[str] = set()
         """The invalid files that were not read, because users other than root can write them. Commands fill it in."""
         self._users: dict[str, str] = {}
+        self._namers: dict[str, dict[PayloadName, str]] = {}
+        """The service that names each payload. Payloads that may overlap have the same `name`, which is the key."""
         self._files: dict[str, ParsedFile] = {}
         known = previous._files if previous else {}
         known = known | {file.path: file for file in parsed}
@@ -125,10 +130,9 @@ class Snapshot:
         if isinstance(document, OwnerRecord):
             self.owners[name] = document
         elif isinstance(document, Definition):
-            if conflict := self._conflict(name, file.exclusive):
+            if conflict := self._conflict(name, file.exclusive, file.payloads):
                 return conflict
-            for part in file.exclusive:
-                self._users[part] = name
+            self._assign(name, file.exclusive, file.payloads)
             self.definitions[name] = document
         elif isinstance(document, NodeReport):
             self.reports[int(name)], self.fitness[int(name)] = document, file.fitness
@@ -169,14 +173,31 @@ class Snapshot:
         reports = ((tester, one) for tester, one in sorted(self.reports.items()) if one.instance in present)
         return {tester: one for tester, report in reports for one in report.devices if (one.nodeid, one.version) == key}
 
-    def _conflict(self, name: str, parts: list[str]) -> str:
+    def _assign(self, name: str, parts: Iterable[str], payloads: Iterable[PayloadName]) -> None:
+        for part in parts:
+            self._users.setdefault(part, name)
+        for payload in payloads:
+            self._namers.setdefault(payload.name, {}).setdefault(payload, name)
+
+    def _conflict(self, name: str, parts: list[str], payloads: Iterable[PayloadName]) -> str:
         others = len(self.definitions) - (name in self.definitions)
         if others >= SERVICES_MAX:
             return f"a cluster can have at most {SERVICES_MAX} services"
         for part in parts:
             if self._users.get(part, name) != name:
                 return f"{part} already belongs to service {self._users[part]}"
+        for payload in payloads:
+            for named, namer in self.namers_of(payload).items():
+                if namer == name:
+                    continue
+                if named == payload:
+                    return f"{payload} already belongs to service {namer}"
+                return f"{payload} overlaps {named}, which already belongs to service {namer}"
         return ""
+
+    def namers_of(self, payload: PayloadName) -> dict[PayloadName, str]:
+        """Return the named payloads that overlap this one, each with its service."""
+        return {named: namer for named, namer in self._namers.get(payload.name, {}).items() if named.overlaps(payload)}
 
     def user_of(self, part: str) -> str:
         """Return the service that lists a unit or IP address, or ""."""
@@ -187,12 +208,12 @@ class Snapshot:
         forecast = copy(self)
         forecast.definitions = dict(definitions)
         forecast._users = {}
+        forecast._namers = {}
         for name, definition in definitions.items():
-            for part in definition.resources.exclusive:
-                forecast._users.setdefault(part, name)
+            forecast._assign(name, definition.resources.exclusive, definition.named_payloads)
         return forecast
 
-    def check_room(self, name: str, resources: Resources) -> None:
-        """Raise InvalidDocument if there would be too many services, or if another one has a part of `resources`."""
-        if conflict := self._conflict(name, sorted(resources.exclusive)):
+    def check_room(self, name: str, definition: Definition) -> None:
+        """Raise InvalidDocument if there would be too many services, or if another one has a part of `definition`."""
+        if conflict := self._conflict(name, sorted(definition.resources.exclusive), definition.named_payloads):
             raise InvalidDocument(conflict)
