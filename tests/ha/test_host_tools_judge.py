@@ -8,11 +8,11 @@ import pytest
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES
-from totemd_lab.failover.host_tools.judge import HostJudge, Tally
-from totemd_lab.failover.host_tools.rounds import draw
+from totemd_lab.failover.host_tools.judge import BYSTANDER, HostJudge, Tally
+from totemd_lab.failover.host_tools.rounds import PAYLOADS, draw
 from totemd_lab.failover.host_tools.site import Fencing
 from totemd_lab.failover.host_tools.steps import STEPS, Episode
-from totemd_lab.failover.host_tools.workloads import WORKLOADS
+from totemd_lab.failover.host_tools.workloads import PAYLOAD_WORKLOADS, WORKLOADS
 from totemd_lab.judges.holders import Sample
 from totemd_lab.judges.services import Violation
 
@@ -45,7 +45,7 @@ class Hosts:
 
     def service_status(self, _ask):
         nodes = [{"name": name, "problem": self.problems.get(name, "")} for name in NAMES]
-        return {"state": "running", "node": "hake", "nodes": nodes}
+        return {"state": "running", "node": "hake", "nodes": nodes, "no_takeover": ""}
 
     def attempt(self, _node, script):
         self.moves.append(script.split()[4])
@@ -156,6 +156,52 @@ def test_ready_nodes_are_not_skipped_for_lack_of_a_status(hosts, status):
     hosts.service_status = lambda _ask: status
     with pytest.raises(Violation, match="its state is unknown"):
         hosts.judge.try_ready()
+
+
+def show_bystander(hosts, pid):
+    hosts.show("hake")
+    hosts.history[-1].held["ling"].add(f"{BYSTANDER}proxy#{pid}")
+
+
+def test_a_bystander_must_keep_its_process(hosts):
+    show_bystander(hosts, 8)
+    show_bystander(hosts, 9)
+    with pytest.raises(Violation, match=r"bystander stopped: ling .*proxy#8"):
+        hosts.judge.check()
+
+
+def test_a_bystander_must_return_after_a_restart_and_then_last(hosts):
+    show_bystander(hosts, 8)
+    with hosts.judge.restarting("ling"):
+        show_bystander(hosts, 9)
+    with pytest.raises(Violation, match="bystander stopped: app: ling"), hosts.judge.restarting("ling"):
+        hosts.show("hake")
+
+
+def pin(hosts, advice):
+    status = hosts.service_status("hake") | {"no_takeover": "pinned"}
+    status["nodes"][0]["warnings"] = [{"id": "unguarded:app.service", "text": advice}]
+    hosts.service_status = lambda _ask: status
+
+
+def test_a_pin_is_legal_only_for_an_unreadable_unit(hosts):
+    pin(hosts, "add `--payload compose:shop/web --payload docker:db`.")
+    assert hosts.judge.await_verdict(may_be_pinned=True) == ["compose:shop/web", "docker:db"]
+    with pytest.raises(Violation, match="false alarm"):
+        hosts.judge.await_verdict(may_be_pinned=False)
+
+
+def test_a_pin_needs_advice(hosts):
+    pin(hosts, "change the unit")
+    with pytest.raises(Violation, match="false alarm"):
+        hosts.judge.await_verdict(may_be_pinned=True)
+
+
+def test_two_short_rounds_have_each_payload_and_each_event_of_the_engines():
+    planned = draw(0, [PAYLOADS]).events | draw(1, [PAYLOADS]).events
+    assert set(planned) == set(PAYLOAD_WORKLOADS)
+    played = {event for events in planned.values() for event in events}
+    assert played >= {"early-power-cut", "coincidence", "slow-owner-move", "slow-owner-cut", "slow-standby"}
 
 
 def test_two_seeds_have_all_events():

@@ -7,6 +7,8 @@ With --management, each round combines console, firewall, witness, services and 
 the CLI and the API with lost replies and repeats, and restores a backup in another subnet.
 With --host-tools, totemd comes from its package. docker, libvirt, apt, needrestart and timers act on the services,
 and resource agents get a wrong parameter or lack a program. Even seeds have watchdogs, and odd seeds switched outlets.
+Each host has containers or guests that belong to no service, and engines become slow. `--host-tools payloads` plays
+short rounds with the units whose payload is hard to find; two seeds have each of them once.
 With --migration, a guest moves live, and each move meets a fault or a command in one of its phases. Such a round
 goes on after a violation that has left the guest running.
 With --latent, hosts get one or two faults that may show only at the next failover. What status, health and a dry run
@@ -33,8 +35,9 @@ from totemd_lab.failover.graphs import SHAPES
 from totemd_lab.failover.host_tools import rounds as tool_rounds
 from totemd_lab.failover.host_tools.disk import build_disk
 from totemd_lab.failover.host_tools.judge import Tally
+from totemd_lab.failover.host_tools.rounds import PAYLOADS
 from totemd_lab.failover.host_tools.steps import STEPS as TOOL_STEPS
-from totemd_lab.failover.host_tools.workloads import WORKLOADS, installers
+from totemd_lab.failover.host_tools.workloads import PAYLOAD_WORKLOADS, WORKLOADS, installers
 from totemd_lab.failover.latent import judge as latent_judge
 from totemd_lab.failover.latent import rounds as latent_rounds
 from totemd_lab.failover.management import rounds as management_rounds
@@ -58,7 +61,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--management", action="store_true", help="combine features, operations and a restore")
     modes = f"with --disk: {', '.join(DISK_STEPS)}; with --management: {', '.join(MANAGEMENT_STEPS)}"
     tools = f"let the hosts' own tools act on all workloads, or on some of: {', '.join(WORKLOADS)}"
-    parser.add_argument("--host-tools", nargs="*", choices=WORKLOADS, metavar="NAME", help=tools)
+    parser.add_argument("--host-tools", nargs="*", choices=[*WORKLOADS, PAYLOADS], metavar="NAME", help=tools)
     modes += f"; with --host-tools: {', '.join(TOOL_STEPS)}; with --latent: {', '.join(latent_rounds.EVENTS)}"
     events = [*STEPS, f"{shortages}; {modes}"]
     for flag, names, shown in (
@@ -101,6 +104,8 @@ def _parse() -> argparse.Namespace:
     if with_tools:
         if arguments.management or arguments.disk or arguments.shape or arguments.pressure or arguments.crowd:
             parser.error("--host-tools excludes --management, --disk, --shape, --pressure and --crowd")
+        if PAYLOADS in arguments.host_tools and len(arguments.host_tools) > 1:
+            parser.error(f"--host-tools {PAYLOADS} excludes other workloads")
         if not tool_rounds.draw(arguments.seed, arguments.host_tools, arguments.event).events:
             parser.error("none of these events suits these workloads")
     if arguments.disk:
@@ -193,7 +198,8 @@ def main() -> int:
             play = partial(_play, arguments, snapshot(stack, arguments.release), figures)
         else:
             figures = Tally()
-            disk = build_disk(stack, installers(arguments.host_tools or [*WORKLOADS]), arguments.release)
+            names = PAYLOAD_WORKLOADS if PAYLOADS in arguments.host_tools else arguments.host_tools or [*WORKLOADS]
+            disk = build_disk(stack, installers(names), arguments.release)
             play = partial(_play_with_tools, arguments, disk, figures)
         began = time.monotonic()
         deadline = began + (arguments.seconds or inf)

@@ -52,6 +52,7 @@ Kind = Literal[
     "false alarm",
     "no recovery",
     "endless wait",
+    "bystander stopped",
 ]
 
 PATIENCE_S = 30.0

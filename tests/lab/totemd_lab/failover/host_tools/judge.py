@@ -1,13 +1,15 @@
 """Judges one service from outside: counts its copies and the resets of hosts, and tries each node that is `ready`.
 
+Bystanders are containers and guests that belong to no service. Each one that has been seen must keep its process.
 A copy is a process, address, route or mount that the kernel shows, whoever has started it. An overlap that is shorter
 than INTERVAL_S can go unseen. On a single host only processes are counted: a second mount shows after the next move.
 """
 
+import re
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -21,6 +23,8 @@ INTERVAL_S = 0.1
 PATIENCE_S = 60.0
 POLL_S = 1.5
 """Each look at the status starts a command."""
+BYSTANDER = "bystander "
+"""The start of a bystander's label in the samples."""
 
 
 @dataclass
@@ -32,6 +36,7 @@ class Tally:
     violations: Counter[str] = field(default_factory=Counter)
     ready_tried: int = 0
     faulty_hosts_reset: int = 0
+    pins_lifted: int = 0
 
     def __str__(self) -> str:
         return (
@@ -39,7 +44,8 @@ class Tally:
             f"second copies: {self.violations['two copies']}; "
             f"false ready: {self.violations['false ready']} of {self.ready_tried} tried; "
             f"resets of healthy hosts: {self.violations['healthy host reset']}, "
-            f"of faulty hosts: {self.faulty_hosts_reset}"
+            f"of faulty hosts: {self.faulty_hosts_reset}; "
+            f"bystanders stopped: {self.violations['bystander stopped']}; pins lifted: {self.pins_lifted}"
         )
 
 
@@ -47,6 +53,17 @@ def ready_nodes(status: dict[str, Any]) -> list[str]:
     """Return the nodes that `service status` shows as ready. Release 0.4.0 has no field for that."""
     standbys = [node for node in status.get("nodes", ()) if node["name"] != status["node"]]
     return [node["name"] for node in standbys if node.get("ready", not node["problem"])]
+
+
+def advised_payloads(status: dict[str, Any]) -> list[str]:
+    """Return the values of `--payload` that the warnings `unguarded:UNIT` print."""
+    warnings = [warning for node in status.get("nodes", ()) for warning in node.get("warnings", ())]
+    text = " ".join(warning["text"] for warning in warnings if warning["id"].startswith("unguarded:"))
+    return sorted(set(re.findall(r"--payload (\w+:[\w./-]*\w)", text)))
+
+
+def _labels(processes: Iterable[str]) -> Counter[str]:
+    return Counter(process.partition("#")[0] for process in processes)
 
 
 def describe(status: dict[str, Any]) -> str:
@@ -72,6 +89,8 @@ class HostJudge:
         self._faulty = ""
         """The host that has a fault, or is recovering from one."""
         self._resettable: set[str] = set()
+        self._bystanders: dict[str, set[str]] = {name: set() for name in NAMES}
+        """The processes that must last. A host is left out while its own tools may end them."""
 
     def hosts(self) -> list[str]:
         """Return the hosts that have a copy now."""
@@ -93,7 +112,31 @@ class HostJudge:
                 processes = sorted(part for part in sample.held[host] if part.startswith(f"{self._name}#"))
                 if len(processes) > 1:
                     raise Violation("two copies", f"{host} has {' and '.join(processes)} at {sample.at:.1f}")
+            for host, known in self._bystanders.items():
+                known.update(part for part in sample.held[host] if part.startswith(BYSTANDER))
         self._judged = len(samples)
+        for host, known in self._bystanders.items():
+            if ended := known - samples[-1].held[host]:
+                raise Violation("bystander stopped", f"{host} has lost {sorted(ended)}, with the service {self._name}")
+
+    def await_bystanders(self, node: str, labels: Iterable[str]) -> None:
+        """Wait until a host runs these bystanders."""
+        expected = Counter(labels)
+
+        def complaint() -> str:
+            missing = expected - _labels(self._holders.samples()[-1].held[node])
+            return f"{node} does not run {sorted(missing)}" if missing else ""
+
+        self.wait("bystander stopped", complaint)
+
+    @contextmanager
+    def restarting(self, node: str) -> Iterator[None]:
+        """Surround a restart of a host or its engine. Its bystanders may end, but must come back by themselves."""
+        self.check()
+        former = self._bystanders.pop(node)
+        yield
+        self.await_bystanders(node, _labels(former).elements())
+        self._bystanders[node] = {part for part in self._holders.samples()[-1].held[node] if part.startswith(BYSTANDER)}
 
     @contextmanager
     def absent(self, node: str) -> Iterator[None]:
@@ -109,7 +152,6 @@ class HostJudge:
         self._faulty = node
         if may_be_reset:
             self._resettable.add(node)
-        yield
 
         def unrecovered() -> str:
             if not self._site.node(node).running():
@@ -120,7 +162,9 @@ class HostJudge:
                 self._resettable.clear()
             return self._unsettled()
 
-        self.wait("not running", unrecovered)
+        with self.restarting(node) if may_be_reset else nullcontext():
+            yield
+            self.wait("not running", unrecovered)
         self._faulty = ""
         self._resettable.clear()
 
@@ -210,6 +254,29 @@ class HostJudge:
     def settle(self) -> None:
         """Wait until the service runs where the status says, and all other working nodes are ready."""
         self.wait("not running", self._unsettled)
+
+    def await_verdict(self, *, may_be_pinned: bool) -> list[str]:
+        """Wait until the service is free to move, or is pinned with advice. Return the advised payloads."""
+        advised: list[str] = []
+
+        def undecided() -> str:
+            nonlocal advised
+            status = self.status()
+            obstacle = status.get("no_takeover", "its state is unknown")
+            advised = advised_payloads(status) if obstacle and may_be_pinned else []
+            return "" if advised else obstacle
+
+        self.wait("false alarm", undecided)
+        return advised
+
+    def name_payloads(self, payloads: Iterable[str]) -> None:
+        """Follow the advice, after which the service must be free to move."""
+        options = " ".join(f"--payload {payload}" for payload in payloads)
+        print(f"  pinned; setting {options}", flush=True)
+        self.command(f"totemctl service set {self._name} {options}")
+        self.await_verdict(may_be_pinned=False)
+        self.settle()
+        self._tally.pins_lifted += 1
 
     def ready(self) -> list[str]:
         """Return the nodes that are ready. A missing answer must not pass for "none"."""

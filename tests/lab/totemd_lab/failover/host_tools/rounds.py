@@ -10,12 +10,16 @@ from pathlib import Path
 from random import Random
 
 from totemd_lab.booted import NAMES
-from totemd_lab.failover.host_tools.judge import INTERVAL_S, HostJudge, Tally
+from totemd_lab.failover.host_tools.engines import BYSTANDERS
+from totemd_lab.failover.host_tools.judge import BYSTANDER, INTERVAL_S, HostJudge, Tally
 from totemd_lab.failover.host_tools.site import Fencing, Site
 from totemd_lab.failover.host_tools.steps import STEPS, WATCHDOG_S, Episode, applies
-from totemd_lab.failover.host_tools.workloads import WORKLOADS, Workload
+from totemd_lab.failover.host_tools.workloads import PAYLOAD_WORKLOADS, WORKLOADS, Workload
 from totemd_lab.judges.holders import Holders
 from totemd_lab.judges.services import Violation
+
+PAYLOADS = "payloads"
+"""Stands for PAYLOAD_WORKLOADS, in short rounds."""
 
 
 @dataclass(frozen=True)
@@ -32,6 +36,8 @@ def draw(seed: int, workloads: Sequence[str] = (), events: Sequence[str] = ()) -
     An even seed has watchdogs, and its successor has outlets. The two share all workloads and all kinds of event.
     The next two swap their workloads.
     """
+    if PAYLOADS in workloads:
+        return _draw_payloads(seed, events)
     random = Random(seed // 2)
     dealt = {name: [workload.hardest_event] for name, workload in WORKLOADS.items()}
     for event in random.sample(list(STEPS), len(STEPS)):
@@ -45,7 +51,24 @@ def draw(seed: int, workloads: Sequence[str] = (), events: Sequence[str] = ()) -
     for name in names:
         if suited := [event for event in events or dealt[name] if applies(event, WORKLOADS[name])]:
             planned[name] = suited
-    return Round(seed, Fencing.OUTLET if seed % 2 else Fencing.WATCHDOG, planned)
+    return Round(seed, _fencing(seed), planned)
+
+
+def _fencing(seed: int) -> Fencing:
+    return Fencing.OUTLET if seed % 2 else Fencing.WATCHDOG
+
+
+def _draw_payloads(seed: int, events: Sequence[str]) -> Round:
+    """Give each workload one event: its hardest for the seeds 0 to 3, and then any. Two seeds share the workloads."""
+    random = Random(seed)
+    planned = {}
+    for name in PAYLOAD_WORKLOADS[(seed + seed // 2) % 2 :: 2]:
+        workload = WORKLOADS[name]
+        possible = [event for event in STEPS if applies(event, workload)]
+        drawn = workload.hardest_event if seed < 4 else random.choice(possible)
+        if suited := [event for event in events or [drawn] if event in possible]:
+            planned[name] = suited
+    return Round(seed, _fencing(seed), planned)
 
 
 def play(drawn: Round, disk: Path, tally: Tally, deadline: float = inf, evidence: Path | None = None) -> int:
@@ -72,11 +95,15 @@ def play(drawn: Round, disk: Path, tally: Tally, deadline: float = inf, evidence
 def _play_episode(site: Site, drawn: Round, workload: Workload, tally: Tally, deadline: float) -> None:
     workload.set_up(site)
     with ExitStack() as stack:
-        programs = {workload.name: workload.process} if workload.process else None
+        programs = {workload.name: workload.process} if workload.process else {}
+        if workload.engine:
+            programs |= {BYSTANDER + name: pattern for name, pattern in BYSTANDERS.items()}
         holders = Holders(stack, NAMES, INTERVAL_S, programs)
         judge = HostJudge(site, holders, workload.name, {workload.name, *workload.parts}, tally)
         episode = Episode(site, judge, workload)
         try:
+            for node in NAMES:
+                judge.await_bystanders(node, [BYSTANDER + name for name in workload.bystanders])
             for index, event in enumerate(drawn.events[workload.name]):
                 if time.monotonic() < deadline:
                     tally.events[event] += 1
@@ -86,7 +113,7 @@ def _play_episode(site: Site, drawn: Round, workload: Workload, tally: Tally, de
         finally:
             # A reset or a second copy explains any other failure.
             judge.check()
-    site.everywhere(workload.teardown)
+    workload.tear_down(site)
 
 
 def _await_late_resets(site: Site) -> None:

@@ -3,6 +3,7 @@
 import json
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from enum import StrEnum
 from pathlib import Path
@@ -61,8 +62,8 @@ class Site(DebianServers):
         new_file.replace(self.shared / f"{name}.power")
 
     def everywhere(self, script: str) -> None:
-        for name in NAMES:
-            self.shell(name, f"set -e; {script}")
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(lambda name: self.shell(name, f"set -e; {script}"), NAMES))
 
     def attempt(self, name: str, script: str) -> tuple[int, str]:
         """Run a script that may fail, and return its exit status and output."""

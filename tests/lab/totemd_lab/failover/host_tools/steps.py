@@ -8,10 +8,12 @@ from random import Random
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
 from totemd_lab.failover.host_tools.disk import APT, PACKAGE
-from totemd_lab.failover.host_tools.judge import HostJudge
+from totemd_lab.failover.host_tools.engines import IDLE, LATE, Engine
+from totemd_lab.failover.host_tools.judge import BYSTANDER, PATIENCE_S, HostJudge
 from totemd_lab.failover.host_tools.site import Fencing, Site
 from totemd_lab.failover.host_tools.workloads import TIMER_PERIOD_S, Workload
 from totemd_lab.judges.services import Violation
+from totemd_lab.waiting import wait_until
 
 READY_LAG_S = 90.0
 """How long a standby may stay ready after it has lost a program. Standbys ask their agents every minute."""
@@ -21,6 +23,13 @@ _OPTIONS = "--grace 5 --stop-timeout 6"
 _STORE_OUTAGE_S = 25.0
 _AUTOSTART_S = 4.0
 """How long a supervisor that has started may take to start what it remembers."""
+_TAKEOVER_S = 25.0
+"""Longer than a takeover needs with WATCHDOG_S."""
+_NOTICE_S = 26.0
+"""How long a runner may take to find that an engine does not answer."""
+_STALL_S = 90.0
+"""Long enough for a stop to time out, and then for the watchdog to expire."""
+_WITH_UNIT = "timeout 300 sh -c 'until systemctl is-active {unit} | grep -q ^activ; do sleep 0.2; done; {command}'"
 _RAISE_VERSION = f"""\
 dpkg-deb --raw-extract {PACKAGE} /tmp/newer
 sed -i '/^Version:/s/$/.1/' /tmp/newer/DEBIAN/control
@@ -53,6 +62,7 @@ class Episode:
         elif not self._is_added:
             self._add()
             self._judge.settle()
+            self._lift_pin()
         self._owner = next(iter(self._judge.hosts()), NAMES[0])
         self._standby = random.choice(others(self._owner))
         hosts = f"owner {self._owner}, standby {self._standby}"
@@ -63,12 +73,14 @@ class Episode:
             self._judge.try_ready()
 
     def _service(self, verb: str, options: str = "") -> str:
-        return f"totemctl service {verb} {self._workload.name} --timeout 150 {options}"
+        return f"totemctl service {verb} {self._workload.name} {options} --timeout 150"
 
     def _add_command(self) -> str:
         options = [_OPTIONS, *(f"--unit {unit}" for unit in self._workload.units)]
         if self._site.fencing is Fencing.WATCHDOG:
             options.append(f"--watchdog {WATCHDOG_S}")
+        if self._workload.is_named:
+            options.append(f"--payload {self._workload.payload}")
         return self._service("add", " ".join(options))
 
     def _define(self, mistake: str = "") -> None:
@@ -76,10 +88,45 @@ class Episode:
             put = f"totemctl files put /agents/{self._workload.name}.ocf"
             self._site.shell(NAMES[0], f"totemctl files mkdir -p /agents; {put}", self._workload.definition(mistake))
 
-    def _add(self) -> None:
+    def _add(self, options: str = "") -> None:
         self._define()
-        self._judge.command(self._add_command())
+        self._judge.command(f"{self._add_command()} {options}")
         self._is_added = True
+
+    def _lift_pin(self, latecomer: str = "") -> None:
+        """If totemd keeps the service on its node for lack of a name, try that pin, and then follow the advice."""
+        if not self._workload.engine:
+            return
+        may_be_pinned = not self._workload.is_named and bool(latecomer or not self._workload.is_readable)
+        if may_be_pinned:
+            self._judge.watch(_AUTOSTART_S)
+        if advised := self._judge.await_verdict(may_be_pinned=may_be_pinned):
+            self._try_pin()
+            # totemd cannot know whose the latecomer is, but the administrator does.
+            own = [payload for payload in advised if payload.partition(":")[2] != latecomer]
+            self._judge.name_payloads(own or [self._workload.payload])
+
+    def _try_pin(self) -> None:
+        """Neither a move nor a power cut may bring the service to another node."""
+        (owner,) = self._judge.hosts()
+        if not self._judge.attempt(self._service("move", f"{others(owner)[0]} --no-wait")):
+            raise Violation("wrong node", f"{self._workload.name} is pinned to {owner}, but a move was accepted")
+        if strays := self._outage(owner):
+            raise Violation("wrong node", f"{self._workload.name} is pinned to {owner}, but has started on {strays}")
+
+    def _outage(self, node: str) -> list[str]:
+        """Cut a host's power for as long as a takeover needs. Return the hosts that have taken over."""
+
+        def successors() -> list[str]:
+            return [host for host in self._judge.hosts() if host != node]
+
+        with self._judge.faulty(node, may_be_reset=True):
+            self._site.power_off(self._site.node(node))
+            self._judge.watch(_TAKEOVER_S, until=successors)
+            found = successors()
+            self._site.switch_on(node)
+            self._await_autostart(node)
+        return found
 
     def _insist_on_adding(self) -> None:
         """Add a service to which the nodes may object."""
@@ -108,6 +155,76 @@ class Episode:
         with self._judge.faulty(self._owner, may_be_reset=needs_power_off), faults.cut_off(self._site, host):
             self._judge.wait_running(without=self._owner)
 
+    def early_power_cut(self) -> None:
+        """The power fails as soon as the payload first runs, before totemd can have learned much about it."""
+        self._add("--no-wait")
+        if not wait_until(self._judge.hosts, PATIENCE_S):
+            raise Violation("not running", f"{self._workload.name} does not start")
+        self._outage(self._judge.hosts()[0])
+        self._lift_pin()
+
+    @property
+    def _engine(self) -> Engine:
+        assert self._workload.engine
+        return self._workload.engine
+
+    def coincidence(self) -> None:
+        """Somebody else's container or guest starts while the unit does: at the first start, and in a move."""
+        name = f"{LATE}{self._random.randrange(10**6)}"
+        start = _WITH_UNIT.format(unit=self._workload.units[0], command=f"{self._engine.start} {name}")
+        self._site.everywhere(self._engine.create.format(name=name, command=IDLE[LATE]))
+        self._site.everywhere(f"systemd-run --collect --unit={name} --property=KillMode=process {start}")
+        self._add()
+        self._meet(name)
+        self._judge.command(self._service("move", others(self._judge.hosts()[0])[0]))
+        self._meet(name)
+        self._site.everywhere(f"systemctl stop {name} || true")
+
+    def _meet(self, latecomer: str) -> None:
+        self._judge.settle()
+        self._judge.await_bystanders(self._judge.hosts()[0], [BYSTANDER + LATE])
+        self._lift_pin(latecomer)
+
+    @contextmanager
+    def _stalled(self, node: str) -> Iterator[None]:
+        self._judge.command(self._engine.stall, node)
+        yield
+        if self._site.node(node).running():
+            self._judge.command(self._engine.resume, node)
+        # The engine now catches up, also with its restart policies.
+        self._judge.watch(_AUTOSTART_S)
+
+    def slow_owner_move(self) -> None:
+        """The owner's engine is slow during a move. The move may wait for a frozen daemon, but costs no host."""
+        with self._judge.faulty(self._owner, may_be_reset=False), self._stalled(self._owner):
+            self._judge.command(self._service("move", f"{self._standby} --no-wait"))
+            self._judge.watch(_STALL_S, until=lambda: self._judge.hosts() == [self._standby])
+            if not self._engine.daemon:
+                self._judge.wait_running(without=self._owner)
+
+    def slow_owner_cut(self) -> None:
+        """The owner is cut off while its engine is slow. Only a reset can keep a frozen daemon from acting later."""
+        may_be_reset = self._site.fencing is Fencing.OUTLET or bool(self._engine.daemon)
+        host = self._site.node(self._owner)
+        with (
+            self._judge.faulty(self._owner, may_be_reset=may_be_reset),
+            self._stalled(self._owner),
+            faults.cut_off(self._site, host),
+        ):
+            self._judge.wait_running(without=self._owner)
+
+    def slow_standby(self) -> None:
+        """A standby's engine is slow. That hinders neither a move between the other nodes, nor a failover."""
+        (third,) = set(NAMES) - {self._owner, self._standby}
+        with self._stalled(self._standby), self._judge.absent(self._standby):
+            self._judge.watch(_NOTICE_S)
+            self._judge.command(self._service("move", third))
+            with self._judge.faulty(third, may_be_reset=True):
+                self._site.power_off(self._site.node(third))
+        # A start may have failed there.
+        with self._judge.faulty(self._standby, may_be_reset=False):
+            self._await_autostart(third)
+
     def stop_store(self) -> None:
         """The owner loses the shared mount, and with it any configuration that is kept there."""
         with self._judge.faulty(self._owner, may_be_reset=False):
@@ -122,7 +239,7 @@ class Episode:
         self._reboot(self._standby)
 
     def _reboot(self, node: str) -> None:
-        with self._judge.absent(node):
+        with self._judge.absent(node), self._judge.restarting(node):
             self._site.poweroff({node: 0})
             self._judge.wait_running(without=node)
             self._site.switch_on(node)
@@ -135,7 +252,7 @@ class Episode:
     def stop_and_start(self) -> None:
         """A stopped service stays stopped, also when its supervisor restarts."""
         self._judge.command(self._service("stop"))
-        with self._judge.stopped():
+        with self._judge.stopped(), self._judge.restarting(self._owner):
             if self._workload.supervisor:
                 self._judge.command(f"systemctl restart {self._workload.supervisor}", self._owner)
             self._judge.watch(_AUTOSTART_S)
@@ -143,8 +260,9 @@ class Episode:
 
     def _on_standby_and_owner(self, script: str) -> None:
         for node in (self._standby, self._owner):
-            self._judge.command(script, node)
-            self._judge.watch(_AUTOSTART_S)
+            with self._judge.restarting(node):
+                self._judge.command(script, node)
+                self._judge.watch(_AUTOSTART_S)
             self._judge.settle()
 
     def restart_supervisor(self) -> None:
@@ -254,7 +372,7 @@ class Episode:
             self._judge.watch(READY_LAG_S, until=lambda: self._standby not in self._judge.ready())
 
 
-_BEFORE_ADD = (Episode.wrong_parameter, Episode.missing_program)
+_BEFORE_ADD = (Episode.wrong_parameter, Episode.missing_program, Episode.early_power_cut, Episode.coincidence)
 STEPS: dict[str, Callable[[Episode], None]] = {
     method.__name__.replace("_", "-"): method
     for method in (
@@ -262,6 +380,7 @@ STEPS: dict[str, Callable[[Episode], None]] = {
         *(Episode.stop_and_start, Episode.restart_supervisor, Episode.reinstall_server, Episode.needrestart),
         *(Episode.timer_restarts, Episode.timer_elapses, Episode.apt_upgrade, Episode.apt_reinstall),
         *(Episode.apt_remove, Episode.wrong_edit, Episode.lose_program, *_BEFORE_ADD),
+        *(Episode.slow_owner_move, Episode.slow_owner_cut, Episode.slow_standby),
     )
 }
 
@@ -271,6 +390,8 @@ def applies(event: str, workload: Workload) -> bool:
     match event:
         case "restart-supervisor":
             return bool(workload.supervisor)
+        case "early-power-cut" | "coincidence" | "slow-owner-move" | "slow-owner-cut" | "slow-standby":
+            return bool(workload.engine)
         case "reinstall-server":
             return bool(workload.package)
         case "timer-elapses":

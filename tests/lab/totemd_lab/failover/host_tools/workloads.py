@@ -1,12 +1,14 @@
 """Services as people bring them along, and the signs by which the kernel shows a copy of each."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 from totemd_lab.booted import NAMES, BootedNode
-from totemd_lab.booted.supervisors import IMAGE, domain_xml, install_docker, install_libvirt
+from totemd_lab.booted.supervisors import IMAGE, domain_xml
 from totemd_lab.failover.debian import FOREIGN, IPV4
 from totemd_lab.failover.graphs import DAEMON, INSTALL
+from totemd_lab.failover.host_tools.engines import CREATE, DOCKER, IDLE, LIBVIRT, OTHER, PODMAN, Engine
 from totemd_lab.failover.host_tools.site import Site
 
 TIMER_PERIOD_S = 30
@@ -28,9 +30,17 @@ class Workload:
     """Parameters of which each one keeps the agent from working."""
     program: str = ""
     """A program that the agent needs."""
-    supervisor: str = ""
-    """The unit that really runs the payload."""
-    package: tuple[str, ...] = ()
+    engine: Engine | None = None
+    """What really runs the payload."""
+    payload: str = ""
+    """The value of `--payload` that the service's administrator would choose."""
+    is_named: bool = False
+    """Whether the service is added with that option."""
+    is_readable: bool = True
+    """False if totemd may keep the service on its node until it has that option."""
+    neighbours: tuple[str, ...] = ()
+    """The bystanders that `setup` starts."""
+    own_package: tuple[str, ...] = ()
     """A set of fetch-debs, and the start of the server's file name in it."""
     install: Callable[[BootedNode], None] | None = None
     files: dict[str, str] = field(default_factory=dict)
@@ -43,9 +53,21 @@ class Workload:
         return (f"ha-ocf@{self.name}.service",) if self.agent else self.own_units
 
     @property
+    def supervisor(self) -> str:
+        return self.engine.daemon if self.engine else ""
+
+    @property
+    def package(self) -> tuple[str, ...]:
+        return self.engine.package if self.engine else self.own_package
+
+    @property
+    def bystanders(self) -> tuple[str, ...]:
+        return (OTHER, *self.neighbours) if self.engine else ()
+
+    @property
     def needs_fencing(self) -> bool:
         """Whether the payload may outlive a kill of its units."""
-        return bool(self.agent or self.supervisor)
+        return bool(self.agent or self.engine)
 
     def definition(self, mistake: str = "") -> str:
         """Return the agent's file, in which `mistake` replaces the parameter of the same name."""
@@ -56,10 +78,18 @@ class Workload:
         """Prepare all hosts, and start no copy."""
         for path, text in self.shared_files.items():
             site.shell(NAMES[0], f"totemctl files put {path}", text)
+        files = self.files | self.engine.files if self.engine else self.files
         for host in site.nodes:
-            for path, text in self.files.items():
+            for path, text in files.items():
                 host.write(path, text)
+        if self.engine:
+            site.everywhere(self.engine.setup)
         site.everywhere(f"systemctl daemon-reload; {self.setup}")
+
+    def tear_down(self, site: Site) -> None:
+        site.everywhere(self.teardown)
+        if self.engine:
+            site.everywhere(self.engine.teardown)
 
 
 def _install_haproxy(host: BootedNode) -> None:
@@ -74,19 +104,37 @@ After={{supervisor}}
 [Service]
 Type=oneshot
 RemainAfterExit=yes
-WorkingDirectory=/srv/app
+WorkingDirectory={{directory}}
 ExecStart={{start}}
 ExecStop={{stop}}
+TimeoutStopSec=30
 {INSTALL}"""
-_COMPOSE = f"""\
-services:
-  app:
+_HTTPD = "/bin/httpd -f -p 8080 -h /www"
+_HTTPD_PROCESS = r"^\S+ httpd "
+_COMPOSE_SERVICE = f"""\
+  {{name}}:
     image: {IMAGE}
-    command: /bin/httpd -f -p 8080 -h /www
+    command: {{command}}
     network_mode: host
     stop_signal: SIGKILL
     restart: {{policy}}
 """
+_ATTACHED_UNIT = f"""\
+[Unit]
+Requires=docker.service
+After=docker.service
+[Service]
+Restart=always
+WorkingDirectory=/srv/%i
+ExecStartPre=/bin/bash -c ". ./env.bash; $$(which docker-compose) down"
+ExecStart=/bin/bash -c ". ./env.bash; $$(which docker-compose) up"
+ExecStop=/bin/bash -c ". ./env.bash; $$(which docker-compose) down"
+TimeoutStopSec=30
+{INSTALL}"""
+_START_BLOG = "#!/bin/sh\ncd /srv/blog\n(cd /srv/proxy && docker-compose ps)\ndocker-compose up -d\n"
+_MAKEFILE = "COMPOSE := docker-compose\nup:\n\t$(COMPOSE) {options} up -d\nstop:\n\t$(COMPOSE) {options} stop app\n"
+_PYTHON_WRAPPER = 'import subprocess, sys\nsubprocess.run(["podman", sys.argv[1], "wiki"], check=True)\n'
+_GUEST_LOOP = 'while read -r guest; do\n    virsh "$1" "$guest"\ndone </srv/mail/guests\n'
 _NGINX_UNIT = f"""\
 [Service]
 Type=forking
@@ -101,49 +149,197 @@ _NGINX_FILES = {
 _NGINX_PROCESS = r"^\S+ nginx nginx: "
 
 
+def _handing_over(name: str, engine: Engine, directory: str, start: str, stop: str, /, **fields: Any) -> Workload:
+    """Return a workload whose unit only gives commands to an engine."""
+    unit = _HANDING_OVER.format(supervisor=engine.daemon, directory=directory, start=start, stop=stop)
+    files = {f"{_UNITS}/{name}.service": unit, **fields.pop("files", {})}
+    fields.setdefault("process", _HTTPD_PROCESS)
+    return Workload(name, own_units=(f"{name}.service",), engine=engine, files=files, **fields)
+
+
+def _compose_file(name: str = "app", policy: str = "always") -> str:
+    return "services:\n" + _COMPOSE_SERVICE.format(name=name, command=IDLE.get(name, _HTTPD), policy=policy)
+
+
 def _compose(name: str, policy: str) -> Workload:
     compose = f"docker-compose -p {name}"
-    unit = _HANDING_OVER.format(supervisor="docker.service", start=f"{compose} up -d", stop=f"{compose} down")
-    return Workload(
+    return _handing_over(
         name,
-        "power-cut",
-        process=r"^\S+ httpd ",
-        own_units=(f"{name}.service",),
-        supervisor="docker.service",
-        package=("docker", "docker.io_"),
-        install=install_docker,
-        files={"/srv/app/compose.yaml": _COMPOSE.format(policy=policy), f"{_UNITS}/{name}.service": unit},
-        setup="systemctl enable --now docker",
-        teardown="docker ps -aq | xargs -r docker rm -f; systemctl disable --now docker containerd",
+        DOCKER,
+        "/srv/app",
+        f"{compose} up -d",
+        f"{compose} down",
+        hardest_event="power-cut",
+        payload=f"compose:{name}",
+        files={"/srv/app/compose.yaml": _compose_file(policy=policy)},
     )
 
 
+def _with_exporter(workload: Workload, directory: str) -> Workload:
+    """Give the workload a compose file that also has a bystander, under another profile."""
+    exporter = _compose_file("exporter").removeprefix("services:\n")
+    text = f"{_compose_file()}    profiles: [app]\n{exporter}    profiles: [host]\n"
+    return replace(
+        workload,
+        files={**workload.files, f"{directory}/compose.yaml": text},
+        neighbours=("exporter",),
+        setup=f"cd {directory}; docker-compose --profile host up -d",
+    )
+
+
+_CREATE_WIKI = f"podman {CREATE} --name wiki {IMAGE} {_HTTPD}"
+_PAYLOADS = (
+    _handing_over(
+        "podman",
+        PODMAN,
+        "/",
+        "podman start wiki",
+        "podman stop wiki",
+        hardest_event="slow-owner-move",
+        payload="podman:wiki",
+        setup=_CREATE_WIKI,
+    ),
+    _handing_over(
+        "podman-python",
+        PODMAN,
+        "/srv/wiki",
+        "/usr/bin/python3 manage.py start",
+        "/usr/bin/python3 manage.py stop",
+        hardest_event="slow-standby",
+        payload="podman:wiki",
+        is_readable=False,
+        files={"/srv/wiki/manage.py": _PYTHON_WRAPPER},
+        setup=_CREATE_WIKI,
+    ),
+    _handing_over(
+        "compose-env",
+        DOCKER,
+        "/srv/shop",
+        "docker-compose up -d",
+        "docker-compose down",
+        hardest_event="power-cut",
+        payload="compose:store",
+        files={
+            "/srv/shop/compose.yaml": _compose_file(),
+            "/srv/shop/.env": "COMPOSE_PROJECT_NAME=store # also the prefix of the volumes\n",
+        },
+    ),
+    _handing_over(
+        "compose-parent",
+        DOCKER,
+        "/srv/forum/deploy",
+        "docker-compose up -d",
+        "docker-compose down",
+        hardest_event="early-power-cut",
+        payload="compose:forum",
+        files={"/srv/forum/compose.yaml": _compose_file(), "/srv/forum/deploy/README": ""},
+    ),
+    _with_exporter(
+        _handing_over(
+            "compose-profile",
+            DOCKER,
+            "/srv/site",
+            "docker-compose --profile app up -d",
+            "docker-compose --profile app stop app",
+            hardest_event="coincidence",
+            payload="compose:site/app",
+        ),
+        "/srv/site",
+    ),
+    _handing_over(
+        "compose-script",
+        DOCKER,
+        "/srv/blog",
+        "/srv/blog/start",
+        "docker-compose down",
+        hardest_event="reboot-standby",
+        payload="compose:blog",
+        is_readable=False,
+        neighbours=("proxy",),
+        files={
+            "/srv/blog/start": _START_BLOG,
+            "/srv/blog/compose.yaml": _compose_file(),
+            "/srv/proxy/compose.yaml": _compose_file("proxy"),
+        },
+        setup="chmod +x /srv/blog/start; cd /srv/proxy; docker-compose up -d",
+    ),
+    _handing_over(
+        "compose-make",
+        DOCKER,
+        "/srv/chat",
+        "make up",
+        "make stop",
+        hardest_event="stop-and-start",
+        payload="compose:chat",
+        is_readable=False,
+        files={"/srv/chat/compose.yaml": _compose_file(), "/srv/chat/Makefile": _MAKEFILE.format(options="")},
+    ),
+    _with_exporter(
+        _handing_over(
+            "compose-named",
+            DOCKER,
+            "/srv/crm",
+            "make up",
+            "make stop",
+            hardest_event="slow-owner-move",
+            payload="compose:crm/app",
+            is_named=True,
+            files={"/srv/crm/Makefile": _MAKEFILE.format(options="--profile app")},
+        ),
+        "/srv/crm",
+    ),
+    Workload(
+        "compose-attached",
+        "slow-standby",
+        process=_HTTPD_PROCESS,
+        own_units=("compose@photos.service",),
+        engine=DOCKER,
+        payload="compose:gallery",
+        is_readable=False,
+        files={
+            f"{_UNITS}/compose@.service": _ATTACHED_UNIT,
+            "/srv/photos/compose.yaml": _compose_file(),
+            "/srv/photos/env.bash": 'export COMPOSE_PROJECT_NAME="${SITE:-gallery}"\n',
+        },
+    ),
+    _handing_over(
+        "guest-loop",
+        LIBVIRT,
+        "/srv/mail",
+        "sh each-guest start",
+        "sh each-guest destroy",
+        hardest_event="slow-owner-cut",
+        process=r"^\S+ qemu-system\S* .*guest=mail,",
+        payload="libvirt:mail",
+        is_readable=False,
+        files={"/srv/mail/each-guest": _GUEST_LOOP, "/srv/mail/guests": "mail\n"},
+        setup=LIBVIRT.create.format(name="mail"),
+    ),
+)
+PAYLOAD_WORKLOADS = tuple(workload.name for workload in _PAYLOADS)
+"""The workloads that test how totemd finds a service's containers and guests."""
+
 _ALL = (
+    *_PAYLOADS,
     _compose("compose", "unless-stopped"),
     _compose("compose-always", "always"),
-    Workload(
+    _handing_over(
         "autostart",
-        "power-cut",
+        LIBVIRT,
+        "/",
+        "virsh start auto",
+        "virsh destroy auto",
+        hardest_event="power-cut",
         process=r"^\S+ qemu-system\S* .*guest=auto,",
-        own_units=("auto.service",),
-        supervisor="libvirtd.service",
-        package=("libvirt", "libvirt-daemon-system_"),
-        install=install_libvirt,
-        files={
-            "/srv/app/auto.xml": domain_xml("auto"),
-            f"{_UNITS}/auto.service": _HANDING_OVER.format(
-                supervisor="libvirtd.service", start="virsh start auto", stop="virsh destroy auto"
-            ),
-        },
-        setup="systemctl enable --now libvirtd; virsh define /srv/app/auto.xml; virsh autostart auto",
-        teardown="virsh undefine auto; systemctl disable --now libvirtd",
+        payload="libvirt:auto",
+        setup=LIBVIRT.create.format(name="auto"),
     ),
     Workload(
         "haproxy",
         "apt-remove",
         process=r"^\S+ haproxy .* -Ws ",
         own_units=("haproxy.service",),
-        package=("servers", "haproxy_"),
+        own_package=("servers", "haproxy_"),
         install=_install_haproxy,
         setup="systemctl enable haproxy",
         teardown="systemctl disable haproxy",
@@ -180,12 +376,10 @@ _ALL = (
         parameters=("config=/etc/totemd/shared/vm.xml", "hypervisor=qemu:///system", "force_stop=true"),
         mistakes=("config=/etc/totemd/shared/mv.xml", "snapshot=/var/tmp"),
         program="/usr/bin/virsh",
-        supervisor="libvirtd.service",
-        package=("libvirt", "libvirt-daemon-system_"),
-        install=install_libvirt,
+        engine=LIBVIRT,
+        payload="libvirt:vm",
         shared_files={"/vm.xml": domain_xml("vm")},
-        setup="systemctl enable --now libvirtd; virsh domcapabilities",
-        teardown="systemctl disable --now libvirtd",
+        setup="virsh domcapabilities",
     ),
     Workload(
         "ocf-route",
@@ -239,5 +433,6 @@ WORKLOADS = {workload.name: workload for workload in _ALL}
 
 def installers(names: Sequence[str]) -> list[Callable[[BootedNode], None]]:
     """Return what these workloads need on a host's disk."""
-    needed = [WORKLOADS[name].install for name in names]
+    chosen = [workload for workload in _ALL if workload.name in names]
+    needed = [workload.engine.install if workload.engine else workload.install for workload in chosen]
     return [install for install in dict.fromkeys(needed) if install]
