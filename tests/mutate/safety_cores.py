@@ -65,7 +65,7 @@ CORES = {
         "ha/test_ha_qemu.py",
         "ha/test_ha_qemu_handover.py",
     ),
-    "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py"),
+    "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py", "ha/test_ha_engines.py"),
     "copy": Core(
         "ha/runner/guests/qemu/diskless.py ha/runner/guests/qemu/transfer.py",
         "ha/test_ha_qemu.py",

@@ -5,11 +5,10 @@ They outlive dockerd and libvirtd, and a question would start these daemons. So 
 
 import json
 import os
-import re
-import shutil
 import signal
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from threading import Event
@@ -18,8 +17,11 @@ from typing import Final, NamedTuple
 from totemd.errors import OperatorError
 from totemd.ha import programs
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.supervisors import guards
-from totemd.ha.runner.supervisors.claims import GENERATED_NAME, Supervisor
+from totemd.ha.runner.supervisors import guards, podman
+from totemd.ha.runner.supervisors.claims import Claim, Supervisor
+from totemd.ha.runner.supervisors.commands import stamp
+from totemd.ha.runner.supervisors.podman_store import Trace, kill_remains
+from totemd.ha.runner.supervisors.state_files import names_in, text_of
 
 ANSWER_S: Final = 20.0
 KILL_S: Final = 3.0
@@ -27,6 +29,7 @@ KILL_S: Final = 3.0
 DOCKER_PID: Final = Path("/run/docker.pid")
 LIBVIRT_RUN: Final = Path("/run/libvirt/qemu")
 LIBVIRT_SAVES: Final = Path("/var/lib/libvirt/qemu/save")
+LIBVIRT_AUTOSTART: Final = Path("/etc/libvirt/qemu/autostart")
 
 
 class Guest(NamedTuple):
@@ -41,32 +44,87 @@ class Guest(NamedTuple):
     """The main process, or 0 if there is none."""
     may_resume: bool = False
     """Whether a dockerd that has passed its guard, and is still starting, may run it."""
+    started_s: float = 0.0
+    """When the main process began, on the clock of systemd's monotonic timestamps; 0 if there is none."""
+    project: str = ""
+    service: str = ""
+    """With `project`, from compose's labels."""
+    restarts: bool = False
+    """Whether it has a restart policy or autostart, or podman has yet to tell."""
+    id: str = ""
+    """A container's full id."""
+    trace: Trace = Trace()
 
     def __str__(self) -> str:
         kind = "guest" if self.supervisor is Supervisor.LIBVIRT else "container"
         return f"the {self.supervisor} {kind} {self.name}"
 
 
-def guests(supervisor: Supervisor) -> list[Guest]:
-    """Raises OperatorError if the supervisor gives no usable answer, or OSError."""
-    lister = {Supervisor.DOCKER: _of_docker, Supervisor.PODMAN: _of_podman, Supervisor.LIBVIRT: _of_libvirt}
+class Found(NamedTuple):
+    """What some claims cover."""
+
+    guests: list[Guest]
+    silent: set[Supervisor]
+    """The supervisors that owe an answer. Names and processes are known without one."""
+    unidentified: set[Claim]
+    """See `podman.Containers`."""
+
+
+def find(claims: Collection[Claim]) -> Found:
+    """Return what these claims cover, running or not. Raises OSError and OperatorError."""
+    found = Found([], set(), set())
+    for supervisor in sorted({claim.supervisor for claim in claims}):
+        own = frozenset(claim for claim in claims if claim.supervisor is supervisor)
+        with _known_format(supervisor):
+            if supervisor is Supervisor.DOCKER:
+                found.guests.extend(_of_docker(own))
+            elif supervisor is Supervisor.LIBVIRT:
+                found.guests.extend(guest for guest in _of_libvirt() if _is_covered(own, guest.description))
+            else:
+                containers = podman.find(own)
+                found.guests.extend(map(_from_podman, containers.found))
+                found.unidentified.update(containers.unidentified)
+                if containers.is_silent:
+                    found.silent.add(supervisor)
+    return found
+
+
+def started_since(moment_s: float) -> list[Guest]:
+    """Return everything that runs with a `started_s` of at least `moment_s`. Raises OSError and OperatorError."""
+    with _known_format(Supervisor.DOCKER):
+        guests = list(_of_docker(None))
+    with _known_format(Supervisor.LIBVIRT):
+        guests += _of_libvirt()
+    with _known_format(Supervisor.PODMAN):
+        guests += map(_from_podman, podman.running(lambda pid: _started_s(pid) >= moment_s))
+    return [guest for guest in guests if guest.pid and guest.started_s >= moment_s]
+
+
+@contextmanager
+def _known_format(supervisor: Supervisor) -> Iterator[None]:
     try:
-        return list(lister[supervisor]())
-    except (ValueError, LookupError, TypeError):
+        yield
+    except (ValueError, LookupError, TypeError, AttributeError):
         raise OperatorError(f"the state of {supervisor} has an unknown format") from None
 
 
-def _text(path: str | Path) -> str:
-    with suppress(FileNotFoundError, NotADirectoryError, ProcessLookupError):
-        return Path(path).read_text(errors="replace")
-    return ""
+def _is_covered(claims: Collection[Claim], description: str) -> bool:
+    return any(claim.covers(claim.supervisor, description) for claim in claims)
 
 
-def _entries(directory: Path) -> list[Path]:
-    """Unlike `glob`, this does not hide errors."""
-    with suppress(FileNotFoundError, NotADirectoryError):
-        return sorted(directory.iterdir())
-    return []
+def _started_s(pid: int) -> float:
+    ticks = cgroups.start_time(pid)
+    if not ticks:
+        return 0.0
+    # Unlike systemd's clock, the kernel's start times include the time in suspension.
+    suspended_s = round(time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic(), 2)
+    return ticks / os.sysconf("SC_CLK_TCK") - suspended_s
+
+
+def _with_labels(guest: Guest, labels: Mapping[str, str]) -> Guest:
+    project = labels.get("com.docker.compose.project", "")
+    service = labels.get("com.docker.compose.service", "")
+    return guest._replace(project=project, service=service)
 
 
 def _output(*words: str) -> str:
@@ -77,7 +135,7 @@ def _output(*words: str) -> str:
 
 
 def _dockerd() -> int:
-    pid = int(_text(DOCKER_PID) or 0)
+    pid = int(text_of(DOCKER_PID) or 0)
     return pid if cgroups.start_time(pid) else 0
 
 
@@ -91,71 +149,110 @@ def _docker_roots(_daemon: int) -> set[Path]:
     return {Path(line).resolve() for line in _output("sh", "-c", guards.script(), "sh", "docker-roots").splitlines()}
 
 
-def _of_docker() -> Iterator[Guest]:
+class _DockerFiles:
+    """The state files of one docker container. Raises ValueError if dockerd cannot load them either."""
+
+    def __init__(self, directory: str) -> None:
+        # dockerd writes both files together.
+        self.stamp = stamp(f"{directory}/config.v2.json")
+        config = text_of(f"{directory}/config.v2.json")
+        host_config = text_of(f"{directory}/hostconfig.json")
+        self.config = json.loads(config)
+        self.description = config + host_config
+        self.restarts = True
+        with suppress(ValueError, LookupError, TypeError):
+            self.restarts = json.loads(host_config)["RestartPolicy"]["Name"] not in ("", "no")
+        self._verdicts: dict[frozenset[Claim], bool] = {}
+
+    def is_covered(self, claims: frozenset[Claim]) -> bool:
+        if claims not in self._verdicts:
+            self._verdicts[claims] = _is_covered(claims, self.description)
+        return self._verdicts[claims]
+
+
+_DOCKER_FILES: Final[dict[Path, dict[str, _DockerFiles]]] = {}
+"""By data root and id, the files as last read. A thread replaces a root's entry as a whole."""
+
+
+def _docker_files(root: Path) -> dict[str, _DockerFiles]:
+    earlier = _DOCKER_FILES.get(root, {})
+    current = {}
+    for container in names_in(root / "containers"):
+        directory = f"{root}/containers/{container}"
+        if container in earlier and earlier[container].stamp == stamp(f"{directory}/config.v2.json"):
+            current[container] = earlier[container]
+        else:
+            with suppress(ValueError):
+                current[container] = _DockerFiles(directory)
+    _DOCKER_FILES[root] = current
+    return current
+
+
+def _of_docker(claims: frozenset[Claim] | None) -> Iterator[Guest]:
+    """Yield the containers that the claims cover, or all."""
     daemon = _dockerd()
     roots = sorted(_docker_roots(daemon))
-    remapped = [entry for root in roots for entry in _entries(root) if "." in entry.name]
-    roots += remapped
+    roots += [root / name for root in roots for name in names_in(root) if "." in name]
     # A former data root may say "running" for good. dockerd maps a database of the root that it uses.
     mappings = ""
     with suppress(PermissionError):
-        mappings = _text(f"/proc/{daemon}/maps")
+        mappings = text_of(f"/proc/{daemon}/maps")
     used_roots = [root for root in roots if f" {root}/volumes/metadata.db\n" in mappings] or roots
-    for directory in (entry for root in roots for entry in _entries(root / "containers")):
-        description = _text(directory / "config.v2.json")
-        try:
-            config = json.loads(description)
-        except ValueError:
-            # dockerd cannot load such a container either.
-            continue
-        description += _text(directory / "hostconfig.json")
-        state = config["State"]
-        has_process = directory.name in _text(f"/proc/{state['Pid']}/cgroup")
-        is_armed = config.get("HasBeenStartedBefore", False) and directory.parents[1] in used_roots
-        # This includes the pause before a restart. After a power cut, the file is out of date.
-        is_supervised = bool(daemon and is_armed and state["Running"])
-        pid = state["Pid"] if has_process else 0
-        name = config["Name"].removeprefix("/")
-        yield Guest(Supervisor.DOCKER, name, description, has_process or is_supervised, pid, is_armed)
+    for root in roots:
+        for container, files in _docker_files(root).items():
+            if claims is None or files.is_covered(claims):
+                yield _from_docker(container, files, has_daemon=bool(daemon), is_in_use=root in used_roots)
 
 
-def _of_podman() -> Iterator[Guest]:
-    if not shutil.which("podman"):
-        return
-    for container in json.loads(_output("podman", "ps", "--all", "--format=json")):
-        name = container["Names"][0]
-        labels = json.dumps(container["Labels"], ensure_ascii=False, separators=(",", ":"))
-        pid = container["Pid"]
-        # podman does not learn of an exit once its monitor has been killed with the unit.
-        is_active = container["State"] in ("running", "paused", "stopping") and bool(cgroups.start_time(pid))
-        has_process = container["Id"] in _text(f"/proc/{pid}/cgroup")
-        description = f'"Name":"/{name}" {labels}'
-        if re.match(GENERATED_NAME, description):
-            description += f' "CreateCommand":{_create_command(container["Id"])}'
-        yield Guest(Supervisor.PODMAN, name, description, is_active or has_process, pid if has_process else 0)
+def _from_docker(container: str, files: _DockerFiles, *, has_daemon: bool, is_in_use: bool) -> Guest:
+    state = files.config["State"]
+    has_process = container in text_of(f"/proc/{state['Pid']}/cgroup")
+    pid = state["Pid"] if has_process else 0
+    is_armed = files.config.get("HasBeenStartedBefore", False) and is_in_use
+    # Until dockerd has noted a stop, it may start a new process. After a power cut, the file is out of date.
+    may_restart = bool(has_daemon and is_armed and files.restarts and state["Running"])
+    guest = Guest(
+        Supervisor.DOCKER,
+        files.config["Name"].removeprefix("/"),
+        files.description,
+        is_active=has_process or may_restart,
+        pid=pid,
+        may_resume=is_armed,
+        started_s=_started_s(pid),
+        restarts=files.restarts,
+        id=container,
+    )
+    return _with_labels(guest, files.config.get("Config", {}).get("Labels") or {})
 
 
-@lru_cache(1024)
-def _create_command(container: str) -> str:
-    try:
-        return _output("podman", "container", "inspect", "--format={{json .Config.CreateCommand}}", container).strip()
-    except OperatorError:
-        is_removed = programs.run(["podman", "container", "exists", container], ANSWER_S).status == 1
-        if not is_removed:
-            raise
-    return "null"
+def _from_podman(container: podman.Container) -> Guest:
+    # Without a restart policy, the monitor has only to clean up, which may take its time.
+    trace = container.trace if container.details.restarts else container.trace._replace(monitor=0)
+    guest = Guest(
+        Supervisor.PODMAN,
+        container.name,
+        container.description,
+        is_active=bool(container.pid or trace.cgroup or trace.monitor),
+        pid=container.pid,
+        started_s=_started_s(container.pid),
+        restarts=container.details.restarts,
+        id=container.id,
+        trace=trace,
+    )
+    return _with_labels(guest, container.details.labels)
 
 
 def _of_libvirt() -> Iterator[Guest]:
-    for file in (*_entries(LIBVIRT_RUN), *_entries(LIBVIRT_SAVES)):
+    for file in (directory / name for directory in (LIBVIRT_RUN, LIBVIRT_SAVES) for name in names_in(directory)):
         name = file.stem
-        description = f'"Name":"/{name}"'
+        restarts = os.path.lexists(LIBVIRT_AUTOSTART / f"{name}.xml")
+        guest = Guest(Supervisor.LIBVIRT, name, f'"Name":"/{name}"', is_active=False, restarts=restarts)
         if file.suffix == ".save":
-            yield Guest(Supervisor.LIBVIRT, name, description, is_active=False)
+            yield guest
         elif file.suffix == ".pid":
-            pid = int(_text(file) or 0)
-            if f"\0guest={name.replace(',', ',,')}," in _text(f"/proc/{pid}/cmdline"):
-                yield Guest(Supervisor.LIBVIRT, name, description, is_active=True, pid=pid)
+            pid = int(text_of(file) or 0)
+            if f"\0guest={name.replace(',', ',,')}," in text_of(f"/proc/{pid}/cmdline"):
+                yield guest._replace(is_active=True, pid=pid, started_s=_started_s(pid))
 
 
 def request_stop(guest: Guest, timeout_s: float, cancel: Event) -> None:
@@ -172,17 +269,23 @@ def kill(guest: Guest) -> None:
     """End a guest at once. Its supervisor is asked first, because it would answer a mere signal with a restart."""
     started = cgroups.start_time(guest.pid)
     words = ["destroy"] if guest.supervisor is Supervisor.LIBVIRT else ["stop", "-t", "0"]
+    has_obeyed = False
     if guest.supervisor is not Supervisor.DOCKER or _dockerd():
-        _order(guest, words, KILL_S, None)
-    if started and cgroups.start_time(guest.pid) == started:
+        has_obeyed = _order(guest, words, KILL_S, None)
+    has_survived = bool(started) and cgroups.start_time(guest.pid) == started
+    if has_survived:
         cgroups.kill_processes([guest.pid])
+    if has_survived or not (has_obeyed and started):
+        kill_remains(guest.trace)
 
 
-def _order(guest: Guest, words: Sequence[str], timeout_s: float, cancel: Event | None) -> None:
+def _order(guest: Guest, words: Sequence[str], timeout_s: float, cancel: Event | None) -> bool:
+    """Return whether the supervisor has reported success."""
     client = {
         Supervisor.DOCKER: ["docker", "--host=unix:///run/docker.sock"],
         Supervisor.PODMAN: ["podman"],
         Supervisor.LIBVIRT: ["virsh", "--connect=qemu:///system"],
     }
     with suppress(OperatorError, OSError):
-        programs.run([*client[guest.supervisor], *words, "--", guest.name], timeout_s, stop=cancel)
+        return not programs.run([*client[guest.supervisor], *words, "--", guest.name], timeout_s, stop=cancel).status
+    return False

@@ -81,19 +81,19 @@ clear_mark() {
 }
 
 # Replaces the commands of podman-restart.service, whose filters differ between releases and sites.
+# The filter keeps podman from waiting for any container but those that the unit's own command would start.
 start_podman() {
     unit=$(systemctl cat podman-restart.service)
     status=0
     for filter in $(printf '%s\n' "$unit" | grep '^ExecStart=' | grep -oE '(restart-policy|should-start-on-boot)=[a-z-]+' | sort -u); do
         listing=$(podman ps --all --filter "$filter" --format '{{.ID}} "Name":"/{{.Names}}" {{json .Labels}}')
+        refused=$(forbidden podman "$listing")
+        refused=$(printf '%s\n' "$refused" | cut -d' ' -f1)
         for container in $(printf '%s\n' "$listing" | cut -d' ' -f1); do
-            description=$(printf '%s\n' "$listing" | search "^$container ")
-            refused=$(forbidden podman "$description")
-            if [ -n "$refused" ]; then
-                echo "totemd: not restarting $container, because this node does not own its service"
-            else
-                podman start "$container" || status=$?
-            fi
+            case $refused in
+            *"$container"*) echo "totemd: not restarting $container, because this node does not own its service" ;;
+            *) podman start "$container" || status=$? ;;
+            esac
         done
     done
     return "$status"

@@ -6,6 +6,7 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import (
     Claim,
+    Supervisor,
     any_unnamed,
 )
 from totemd.ha.runner.supervisors.engines import Guest
@@ -16,8 +17,7 @@ def covered(claims: Iterable[Claim], guest: Guest) -> bool:
 
 
 def list_covered(claims: Collection[Claim]) -> list[Guest]:
-    supervisors = sorted({claim.supervisor for claim in claims})
-    return [guest for name in supervisors for guest in engines.guests(name) if covered(claims, guest)]
+    return engines.find(claims).guests
 
 
 def unnamed_of(claims: Iterable[Claim]) -> set[Claim]:
@@ -39,6 +39,9 @@ class Listing:
         """The units with a guest that another service claims too."""
         self.unnamed: dict[str, list[Guest]] = {}
         """By unit, the containers that it may have left. They may be somebody else's, and are never stopped."""
+        self.silent: set[Supervisor] = set()
+        self.is_incomplete = False
+        """Whether a running container may be the service's, although none is known."""
         self.is_started = False
         self.may_resume = False
         installed = guards.read_claims() if holders else {}
@@ -48,7 +51,10 @@ class Listing:
         service = guards.service_of(holders[next(iter(own))])
         self.is_started = has_started(service)
         all_own = {claim for claims in own.values() for claim in claims}
-        for guest in list_covered(all_own | unnamed_of(all_own)):
+        found = engines.find(all_own | unnamed_of(all_own))
+        self.silent = found.silent
+        self.is_incomplete = bool(found.unidentified)
+        for guest in found.guests:
             unit = next((unit for unit in reversed(own) if covered(own[unit], guest)), "")
             claimants = {guards.service_of(holder) for holder, claims in installed.items() if covered(claims, guest)}
             if not claimants:

@@ -9,8 +9,9 @@ from typing import Final
 import trio
 
 from totemd.errors import OperatorError, printable
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.observation import Observation, combine, maybe_present, present, unable
-from totemd.ha.runner.kill_log import log_kill
+from totemd.ha.runner.kill_log import log_kill, log_stop
 from totemd.ha.runner.supervisors import engines
 from totemd.ha.runner.supervisors.claims import (
     Supervisor,
@@ -26,6 +27,17 @@ STRAY_WAIT_S: Final = 10.0
 """How long a copy that the cluster has not started gets for a clean stop."""
 _EXIT_POLL_S: Final = 0.2
 _COMMANDS_MAX: Final = 16
+_CLEAN_UP_S: Final = 2.0
+"""How long a stop command may go on after the kernel has shown that its guest has ended."""
+
+SILENT_ENGINE: Final = "silent-engine"
+"""The kind of warning about a supervisor that owes an answer."""
+
+
+def _silent(supervisor: Supervisor) -> Condition:
+    evidence = f"{supervisor} does not answer questions about the service's containers"
+    remedy = "look for a command that holds one of them, such as an export"
+    return Condition(SILENT_ENGINE, supervisor.value, evidence, Effect.LAST_RESORT, remedy, is_certain=False)
 
 
 class Tracker:
@@ -40,7 +52,7 @@ class Tracker:
         self.listing = Listing({})
         """The result of the last look."""
         self._must_kill = trio.Event()
-        self._killed: set[Guest] = set()
+        self._killed: set[str] = set()
         """The targets of the last kill, which is repeated for as long as they run."""
         self._lister = trio.CapacityLimiter(1)
         self._commands = trio.CapacityLimiter(_COMMANDS_MAX)
@@ -68,10 +80,15 @@ class Tracker:
             listing = await self.look()
         except OperatorError as error:
             return maybe_present(printable(f"cannot list the service's containers or guests: {error}"))
+        if not listing.active():
+            self._killed = set()
         active = (guest for guest, unit in listing.active().items() if unit not in kept)
         parts = [present(printable(f"{guest} is still running")) for guest in active]
         if listing.may_resume:
             parts.append(present("docker is starting, and may restart the service's containers"))
+        if listing.is_incomplete and listing.is_started:
+            parts.append(maybe_present("podman does not tell whether a running container is the service's"))
+        parts.append(Observation(conditions=tuple(map(_silent, sorted(listing.silent)))))
         # It would hit what the next start creates.
         if self._commands.borrowed_tokens or self._must_kill.is_set():
             parts.append(present("a command that stops a container or guest has not finished"))
@@ -99,16 +116,42 @@ class Tracker:
                 return
             if not self.listing.is_started:
                 patience_s = min(patience_s, STRAY_WAIT_S)
-            cancel = threading.Event()
-            try:
-                with trio.move_on_after(patience_s):
-                    await self._for_each(guests, lambda guest: engines.request_stop(guest, patience_s, cancel))
-                    while await self._active_of(unit):
-                        await trio.sleep(_EXIT_POLL_S)
-                    return
-            finally:
-                cancel.set()
+            with trio.move_on_after(patience_s):
+                await self._stop_cleanly(unit, guests, patience_s)
             await self._kill(await self._active_of(unit))
+
+    async def _stop_cleanly(self, unit: str, guests: Collection[Guest], patience_s: float) -> None:
+        """Return once the guests have ended, whether or not their supervisor answers."""
+        cancel = threading.Event()
+        answered = trio.Event()
+
+        async def request() -> None:
+            await self._for_each(guests, lambda guest: engines.request_stop(guest, patience_s, cancel))
+            answered.set()
+
+        async def is_active() -> bool:
+            with suppress(OSError, MemoryError, OperatorError):
+                return bool(await self._active_of(unit))
+            return True
+
+        for guest in guests:
+            self._announce(guest, is_kill=False)
+        try:
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(request)
+                while await is_active():
+                    await trio.sleep(_EXIT_POLL_S)
+                with trio.move_on_after(_CLEAN_UP_S):
+                    await answered.wait()
+                cancel.set()
+        finally:
+            cancel.set()
+
+    def _announce(self, guest: Guest, *, is_kill: bool) -> None:
+        if is_kill:
+            log_kill(f"{guest}, which has not stopped cleanly")
+        else:
+            log_stop(str(guest))
 
     def kill_soon(self) -> bool:
         """Begin to kill the guests that the last look has found. Return whether their end is worth waiting for."""
@@ -131,9 +174,9 @@ class Tracker:
 
     async def _kill(self, guests: Collection[Guest]) -> None:
         for guest in guests:
-            if guest not in self._killed:
-                log_kill(f"{guest}, which has not stopped cleanly")
-        self._killed = set(guests)
+            if str(guest) not in self._killed:
+                self._announce(guest, is_kill=True)
+        self._killed = set(map(str, guests))
         await self._for_each(guests, engines.kill)
 
     async def _active_of(self, unit: str) -> list[Guest]:

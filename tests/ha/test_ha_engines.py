@@ -1,0 +1,303 @@
+"""How the runner finds and ends a service's containers: by the kernel first, and whatever else the engine has."""
+
+import json
+import os
+import shutil
+import subprocess
+import time
+from contextlib import ExitStack
+
+import pytest
+import trio
+from unit_models import make_unit
+
+from totemd.ha import host_files, programs
+from totemd.ha.core.model.conditions import Effect
+from totemd.ha.core.model.observation import CLEAR, Activity
+from totemd.ha.host_files import ServiceFiles
+from totemd.ha.runner.supervisors import commands, engines, guards, podman, podman_store, tracker
+from totemd.ha.runner.supervisors.claims import Claim, Supervisor
+
+UNIT = "app.service"
+SHOP = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
+WEB = ('"Name":"/(web)"',)
+SHOP_DB = ('"com.docker.compose.project":"(shop)"', '"com.docker.compose.service":"(db)"')
+PODMAN = """\
+case $1 in
+ps) cat {root}/matches ;;
+container) shift 3; cd {root}/details; cat "$@" ;;
+*) exit 125 ;;
+esac"""
+
+
+class Host:
+    """A directory with the engines' files. A container is a real process that /proc seems to show in its cgroup."""
+
+    def __init__(self, root, stack):
+        self.root = root
+        self.stack = stack
+        self.index = []
+        self.cgroups = {}
+        self.reads = []
+
+    def write(self, name, text):
+        path = self.root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        return path
+
+    def program(self, name, text=""):
+        self.write(f"bin/{name}", f'#!/bin/sh\necho "$*" >>{self.root}/calls\n{text}\n').chmod(0o755)
+
+    def calls(self):
+        """Return the engines' calls since the last time."""
+        calls = (self.root / "calls").read_text().splitlines()
+        self.write("calls", "")
+        return calls
+
+    def text_of(self, path):
+        self.reads.append(str(path))
+        process = self.cgroups.get(str(path))
+        if process and process[0].poll() is None:
+            return f"0::/{process[1]}.scope\n"
+        return REAL_TEXT_OF(path)
+
+    def spawn(self, *words):
+        process = self.stack.enter_context(subprocess.Popen(words, stdout=subprocess.PIPE))
+        self.stack.callback(process.kill)
+        return process
+
+    def run(self, container):
+        process = self.spawn("sleep", "60")
+        self.cgroups[f"/proc/{process.pid}/cgroup"] = process, container
+        return process
+
+    def docker(self, name, pid=0, policy="no", labels=None):
+        config = {
+            "State": {"Running": True, "Pid": pid},
+            "Config": {"Labels": labels},
+            "Name": f"/{name}",
+            "HasBeenStartedBefore": True,
+        }
+        directory = f"var/lib/docker/containers/id-{name}"
+        self.write(f"{directory}/hostconfig.json", json.dumps({"RestartPolicy": {"Name": policy}}))
+        return self.write(f"{directory}/config.v2.json", json.dumps(config, separators=(",", ":")))
+
+    def podman(
+        self, name, policy="", labels=None, pid_file="run/containers/storage/vfs-containers/{}/userdata/pidfile"
+    ):
+        """Create and start a container."""
+        container = f"id-{name}"
+        self.index.append({"id": container, "names": [name]})
+        self.write("var/lib/containers/storage/vfs-containers/containers.json", json.dumps(self.index))
+        self.write(f"details/{container}", json.dumps([container, labels, policy, ["podman", "run"]]) + "\n")
+        if labels == SHOP:
+            self.write("matches", container)
+        process = self.run(container)
+        is_json = not pid_file.endswith("pidfile")
+        state = {"pid": process.pid, "init_process_pid": process.pid} if is_json else process.pid
+        self.write(pid_file.format(container), json.dumps(state))
+        return process
+
+    def silence_podman(self):
+        self.program("podman", "exec sleep 5")
+
+    def track(self, supervisor, patterns):
+        """Return the tracker of a runner that has just started."""
+        podman._memory.cache_clear()
+        host_files.update(host_files.guard_path(UNIT), host_files.guard_text("app", UNIT, watched=True))
+        guards.install({UNIT: [Claim(supervisor, patterns)]})
+        result = tracker.Tracker(lambda: None)
+        result.follow({UNIT: make_unit(UNIT)}, {UNIT: UNIT})
+        self.calls()
+        return result
+
+
+REAL_TEXT_OF = engines.text_of
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    for module, names in (
+        (host_files, "RUN UNITS CLAIMS LIBVIRT_HOOK"),
+        (engines, "DOCKER_PID LIBVIRT_RUN LIBVIRT_SAVES LIBVIRT_AUTOSTART"),
+        (podman_store, "SETTINGS DEFAULT_SETTINGS GRAPH_ROOT RUN_ROOT RUNC CRUN"),
+    ):
+        for name in names.split():
+            monkeypatch.setattr(module, name, tmp_path / getattr(module, name).relative_to("/"))
+    for directory in (host_files.RUN, host_files.UNITS, host_files.CLAIMS.parents[1]):
+        directory.mkdir(parents=True)
+    monkeypatch.setattr(engines, "_docker_roots", lambda _: {tmp_path / "var/lib/docker"})
+    monkeypatch.setitem(programs._ENVIRONMENT, "PATH", f"{tmp_path}/bin:/usr/bin:/bin")
+    with ExitStack() as stack:
+        host = Host(tmp_path, stack)
+        for module in (engines, podman_store):
+            monkeypatch.setattr(module, "text_of", host.text_of)
+        host.write("calls", "")
+        host.write("matches", "")
+        host.write("run/docker.pid", str(os.getpid()))
+        host.program("podman", PODMAN.format(root=tmp_path))
+        for name in ("systemctl", "docker", "virsh"):
+            host.program(name)
+        yield host
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr(engines, "KILL_S", 0.1)
+    monkeypatch.setattr(tracker, "_CLEAN_UP_S", 0)
+    return lambda: monkeypatch.setattr(podman, "WAIT_S", 0.05)
+
+
+def observe(tracked):
+    return trio.run(tracked.observe, ())
+
+
+def end(process):
+    process.kill()
+    process.wait()
+
+
+def test_podman_is_asked_once_and_only_about_our_container(host):
+    host.podman("web2")
+    web = host.podman("web")
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    assert observe(tracked).is_present
+    (call,) = host.calls()
+    assert [word for word in call.split() if word.startswith("id-")] == ["id-web"]
+    end(web)
+    host.podman("later")
+    assert observe(tracked) == CLEAR
+    assert not host.calls()
+
+
+def test_a_search_by_labels_is_repeated_only_for_a_new_container(host):
+    host.podman("other")
+    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    assert observe(tracked) == observe(tracked) == CLEAR
+    (call,) = host.calls()
+    assert call.split()[4:] == [f"--filter=label={key}={value}" for key, value in SHOP.items()]
+    host.podman("db", labels=SHOP)
+    assert observe(tracked).is_present
+
+
+@pytest.mark.parametrize("pid_file", ["run/runc/{}/state.json", "run/crun/{}/status"])
+def test_a_container_is_found_in_another_storage_and_without_its_pid_file(host, pid_file):
+    host.podman("web", pid_file=pid_file)
+    host.write("etc/containers/storage.conf", f'[storage]\ngraphroot = "{host.root}/moved"\n')
+    podman_store.GRAPH_ROOT.rename(host.root / "moved")
+    assert observe(host.track(Supervisor.PODMAN, WEB)).is_present
+
+
+def test_the_kernel_shows_a_copy_and_its_end_while_podman_is_silent(host, impatient):
+    impatient()
+    host.silence_podman()
+    web = host.podman("web")
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    assert observe(tracked).is_present
+    end(web)
+    assert observe(tracked).is_absent
+
+
+def test_a_new_runner_knows_a_container_by_its_labels_while_podman_is_silent(host, impatient):
+    database = host.podman("db", labels=SHOP)
+    ServiceFiles("app").environment.touch()
+    observe(host.track(Supervisor.PODMAN, SHOP_DB))
+    assert not (host_files.RUN / "podman").stat().st_mode & 0o077
+    impatient()
+    host.silence_podman()
+    host.podman("other")
+    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    assert observe(tracked).is_present
+    end(database)
+    assert observe(tracked).is_absent
+
+
+def test_silence_is_a_condition_of_a_standby_but_proves_no_stop_of_an_unknown_container(host, impatient):
+    impatient()
+    host.silence_podman()
+    host.podman("other")
+    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    seen = observe(tracked)
+    assert not seen.suggests_copy
+    assert [(found.id, found.effect) for found in seen.conditions] == [("silent-engine:podman", Effect.LAST_RESORT)]
+    ServiceFiles("app").environment.touch()
+    assert observe(tracked).activity is Activity.UNKNOWN
+
+
+@pytest.mark.parametrize("policy", ["always", ""])
+def test_a_restart_that_waits_for_podman_counts_as_a_copy_and_is_killed(host, impatient, policy):
+    web = host.podman("web", policy)
+    conmon = shutil.copy("/bin/sh", host.root / "conmon")
+    monitor = host.spawn(conmon, "-c", "(echo; exec sleep 5); exit 7", "id-web", "more")
+    monitor.stdout.readline()
+    pid_file = host.write("run/containers/storage/vfs-containers/id-web/userdata/conmon.pid", str(monitor.pid))
+    observe(host.track(Supervisor.PODMAN, WEB))
+    pid_file.unlink()
+    end(web)
+    host.silence_podman()
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    assert observe(tracked).is_present == bool(policy)
+    trio.run(tracked.stop, UNIT, 0)
+    assert monitor.poll() == (7 if policy else None), "the monitor must outlive its exit command"
+    assert observe(tracked) == CLEAR
+
+
+def test_a_stop_ends_with_the_process_although_the_client_hangs(host, impatient, capfd):
+    web = host.podman("web")
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    observe(tracked)
+    host.program("podman", f"kill {web.pid}; exec sleep 60")
+    began = time.monotonic()
+    trio.run(tracked.stop, UNIT, 60)
+    assert time.monotonic() - began < tracker.STRAY_WAIT_S
+    assert observe(tracked) == CLEAR
+    assert capfd.readouterr().err == "stopping the podman container web\n"
+
+
+@pytest.mark.parametrize(("policy", "is_present"), [("no", False), ("", False), ("always", True), ("on-failure", True)])
+def test_the_end_of_a_process_proves_a_stop_unless_dockerd_may_restart_it(host, policy, is_present):
+    web = host.run("id-web")
+    host.docker("web", web.pid, policy)
+    tracked = host.track(Supervisor.DOCKER, WEB)
+    assert observe(tracked).is_present
+    end(web)
+    assert observe(tracked).is_present == is_present
+
+
+def test_a_poll_reads_no_file_of_a_bystander_unless_it_has_changed(host, monkeypatch):
+    monkeypatch.setattr(commands, "SETTLE_S", 0)
+    host.podman("web")
+    for number in range(20):
+        host.podman(f"other{number}")
+        config = host.docker(f"other{number}", policy="always")
+    claims = [Claim(Supervisor.DOCKER, WEB), Claim(Supervisor.PODMAN, WEB), Claim(Supervisor.PODMAN, SHOP_DB)]
+    engines.find(claims)
+    host.reads.clear()
+    host.calls()
+    assert len(engines.find(claims).guests) == 1
+    assert not [path for path in host.reads if "other" in path or path.endswith("containers.json")]
+    assert not host.calls()
+    config.write_text(config.read_text().replace("/other19", "/web"))
+    assert len(engines.find(claims).guests) == 2
+
+
+def test_what_has_started_since_a_moment_is_described(host):
+    host.podman("early")
+    host.docker("stopped", policy="always")
+    time.sleep(0.05)
+    moment_s = time.monotonic() - 0.02
+    host.podman("db", "always", SHOP)
+    host.docker("web", host.run("id-web").pid, labels=SHOP)
+    qemu = host.spawn("sh", "-c", "echo; sleep 5; :", "guest=mail,debug-threads=on")
+    qemu.stdout.readline()
+    host.write("run/libvirt/qemu/mail.pid", str(qemu.pid))
+    host.write("etc/libvirt/qemu/autostart/mail.xml", "")
+    guests = engines.started_since(moment_s)
+    assert {(guest.name, guest.project, guest.service, guest.restarts) for guest in guests} == {
+        ("db", "shop", "db", True),
+        ("web", "shop", "db", False),
+        ("mail", "", "", True),
+    }
+    assert all(guest.started_s <= time.monotonic() for guest in guests)
+    assert "id-early" not in "".join(host.calls())
