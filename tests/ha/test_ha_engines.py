@@ -255,6 +255,18 @@ def test_a_stop_ends_with_the_process_although_the_client_hangs(host, impatient,
     assert capfd.readouterr().err == "stopping the podman container web\n"
 
 
+def test_a_stop_and_a_kill_are_each_reported_once(host, impatient):
+    host.podman("web")
+    host.podman("other")
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    notes = []
+    tracked.report_to(notes.append)
+    observe(tracked)
+    host.program("podman", "exit 1")
+    trio.run(tracked.stop, UNIT, 0.3)
+    assert notes == ["stops the podman container web", "kills the podman container web"]
+
+
 @pytest.mark.parametrize(("policy", "is_present"), [("no", False), ("", False), ("always", True), ("on-failure", True)])
 def test_the_end_of_a_process_proves_a_stop_unless_dockerd_may_restart_it(host, policy, is_present):
     web = host.run("id-web")

@@ -35,3 +35,5 @@ class Facilities:
     """Records an event and its text in the history."""
     partner: Callable[[str], Partner] = lambda _name: Partner()
     reports: Callable[[str], Sequence[Fitness]] = lambda _name: ()
+    note_ending: Callable[[str, str], object] = lambda _name, _text: None
+    """Adds the stop or kill of a container or guest to the history. It does not log, which could hold up a kill."""

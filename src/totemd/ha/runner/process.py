@@ -193,6 +193,7 @@ class RunnerProcess:
             self.note,
             self._partner,
             self._reports,
+            self._note_ending,
         )
         self._files = Follower(
             DEFAULT_SOCKET,
@@ -545,3 +546,6 @@ class RunnerProcess:
         message = _EVENTS[event].format(name) + (text and f": {text}")
         _log(message)
         self._notes.add(f"service_{_KINDS.get(event, event)}", message, name)
+
+    def _note_ending(self, name: str, text: str) -> None:
+        self._notes.add("service_stopped", f"{text}, a payload of service {name}", name)

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from enum import Enum, auto
+from functools import partial
 from typing import Final, Protocol
 
 from totemd.ha.core.model.definitions import Definition, Resources
@@ -78,6 +79,7 @@ class Parts:
         self.host = host
         self.systemd = host.inventory.systemd
         self.units = UnitGroup(self.systemd)
+        self.units.supervised.tracker.report_to(partial(host.note_ending, name))
         self.addresses = host.network.group(resources.addresses, resources.interface, self.units.wake)
         self.presence = Presence(resources, leftover, self.units, self.addresses, host.deadman)
         self.environment = Environment(name, self.presence.files)

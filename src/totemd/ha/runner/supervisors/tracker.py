@@ -45,6 +45,7 @@ class Tracker:
 
     def __init__(self, changed: Callable[[], object]) -> None:
         self._changed = changed
+        self._note: Callable[[str], object] = lambda _text: None
         self._units: Mapping[str, Unit] = {}
         self._holders: Mapping[str, str] = {}
         self.may_have_guests = True
@@ -56,6 +57,10 @@ class Tracker:
         """The targets of the last kill, which is repeated for as long as they run."""
         self._lister = trio.CapacityLimiter(1)
         self._commands = trio.CapacityLimiter(_COMMANDS_MAX)
+
+    def report_to(self, note: Callable[[str], object]) -> None:
+        """Tell `note` of each guest that is stopped or killed. It must not block."""
+        self._note = note
 
     def follow(self, units: Mapping[str, Unit], holders: Mapping[str, str]) -> None:
         """Take the units that may have claims, in the order of stopping, and the holder of each one's claims."""
@@ -152,6 +157,8 @@ class Tracker:
             log_kill(f"{guest}, which has not stopped cleanly")
         else:
             log_stop(str(guest))
+        with suppress(MemoryError):
+            self._note(printable(f"{'kills' if is_kill else 'stops'} {guest}"))
 
     def kill_soon(self) -> bool:
         """Begin to kill the guests that the last look has found. Return whether their end is worth waiting for."""
