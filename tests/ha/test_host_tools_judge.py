@@ -179,6 +179,7 @@ def test_a_bystander_must_return_after_a_restart_and_then_last(hosts):
 
 
 def pin(hosts, advice):
+    hosts.problems = {"ling": "pinned", "tope": "pinned"}
     status = hosts.service_status("hake") | {"no_takeover": "pinned"}
     status["nodes"][0]["warnings"] = [{"id": "unguarded:app.service", "text": advice}]
     hosts.service_status = lambda _ask: status
@@ -186,15 +187,17 @@ def pin(hosts, advice):
 
 def test_a_pin_is_legal_only_for_an_unreadable_unit(hosts):
     pin(hosts, "add `--payload compose:shop/web --payload docker:db`.")
-    assert hosts.judge.await_verdict(may_be_pinned=True) == ["compose:shop/web", "docker:db"]
+    with hosts.judge.pin_allowed():
+        hosts.judge.settle()
+        assert hosts.judge.await_verdict() == ["compose:shop/web", "docker:db"]
     with pytest.raises(Violation, match="false alarm"):
-        hosts.judge.await_verdict(may_be_pinned=False)
+        hosts.judge.await_verdict()
 
 
 def test_a_pin_needs_advice(hosts):
     pin(hosts, "change the unit")
-    with pytest.raises(Violation, match="false alarm"):
-        hosts.judge.await_verdict(may_be_pinned=True)
+    with pytest.raises(Violation, match="false alarm"), hosts.judge.pin_allowed():
+        hosts.judge.await_verdict()
 
 
 def test_two_short_rounds_have_each_payload_and_each_event_of_the_engines():

@@ -13,7 +13,7 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
-from totemd_lab.booted import NAMES
+from totemd_lab.booted import NAMES, others
 from totemd_lab.failover.host_tools.site import Site
 from totemd_lab.judges.holders import Holders, Sample
 from totemd_lab.judges.services import Kind, Violation
@@ -91,6 +91,7 @@ class HostJudge:
         self._resettable: set[str] = set()
         self._bystanders: dict[str, set[str]] = {name: set() for name in NAMES}
         """The processes that must last. A host is left out while its own tools may end them."""
+        self._may_be_pinned = False
 
     def hosts(self) -> list[str]:
         """Return the hosts that have a copy now."""
@@ -243,6 +244,8 @@ class HostJudge:
             return "the status does not say that it runs there"
         in_order = {*ready_nodes(status), self._absent}
         in_order |= {node["name"] for node in status["nodes"] if node["name"] == status["node"] and not node["problem"]}
+        if self._advice(status):
+            in_order |= set(others(status["node"]))
         unfit = [node for node in status["nodes"] if node["name"] not in in_order]
         for node in unfit:
             self._site.readmit(node["name"], self._asked)
@@ -255,16 +258,27 @@ class HostJudge:
         """Wait until the service runs where the status says, and all other working nodes are ready."""
         self.wait("not running", self._unsettled)
 
-    def await_verdict(self, *, may_be_pinned: bool) -> list[str]:
+    @contextmanager
+    def pin_allowed(self) -> Iterator[None]:
+        """Let totemd keep the service on its node, provided that it prints the setting which frees it."""
+        self._may_be_pinned = True
+        try:
+            yield
+        finally:
+            self._may_be_pinned = False
+
+    def _advice(self, status: dict[str, Any]) -> list[str]:
+        return advised_payloads(status) if self._may_be_pinned and status.get("no_takeover") else []
+
+    def await_verdict(self) -> list[str]:
         """Wait until the service is free to move, or is pinned with advice. Return the advised payloads."""
         advised: list[str] = []
 
         def undecided() -> str:
             nonlocal advised
             status = self.status()
-            obstacle = status.get("no_takeover", "its state is unknown")
-            advised = advised_payloads(status) if obstacle and may_be_pinned else []
-            return "" if advised else obstacle
+            advised = self._advice(status)
+            return "" if advised else status.get("no_takeover", "its state is unknown")
 
         self.wait("false alarm", undecided)
         return advised
@@ -274,7 +288,7 @@ class HostJudge:
         options = " ".join(f"--payload {payload}" for payload in payloads)
         print(f"  pinned; setting {options}", flush=True)
         self.command(f"totemctl service set {self._name} {options}")
-        self.await_verdict(may_be_pinned=False)
+        self.await_verdict()
         self.settle()
         self._tally.pins_lifted += 1
 

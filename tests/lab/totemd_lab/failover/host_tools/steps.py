@@ -61,8 +61,7 @@ class Episode:
             self.remove()
         elif not self._is_added:
             self._add()
-            self._judge.settle()
-            self._lift_pin()
+            self._settle_and_unpin()
         self._owner = next(iter(self._judge.hosts()), NAMES[0])
         self._standby = random.choice(others(self._owner))
         hosts = f"owner {self._owner}, standby {self._standby}"
@@ -93,18 +92,24 @@ class Episode:
         self._judge.command(f"{self._add_command()} {options}")
         self._is_added = True
 
-    def _lift_pin(self, latecomer: str = "") -> None:
+    def _settle_and_unpin(self, latecomer: str = "") -> None:
         """If totemd keeps the service on its node for lack of a name, try that pin, and then follow the advice."""
-        if not self._workload.engine:
+        if not self._may_be_pinned(latecomer):
+            self._judge.settle()
             return
-        may_be_pinned = not self._workload.is_named and bool(latecomer or not self._workload.is_readable)
-        if may_be_pinned:
+        with self._judge.pin_allowed():
+            self._judge.settle()
             self._judge.watch(_AUTOSTART_S)
-        if advised := self._judge.await_verdict(may_be_pinned=may_be_pinned):
+            advised = self._judge.await_verdict()
+            if not advised:
+                return
             self._try_pin()
-            # totemd cannot know whose the latecomer is, but the administrator does.
-            own = [payload for payload in advised if payload.partition(":")[2] != latecomer]
-            self._judge.name_payloads(own or [self._workload.payload])
+        # totemd cannot know whose the latecomer is, but the administrator does.
+        own = [payload for payload in advised if payload.partition(":")[2] != latecomer]
+        self._judge.name_payloads(own or [self._workload.payload])
+
+    def _may_be_pinned(self, latecomer: str) -> bool:
+        return not self._workload.is_named and bool(latecomer or not self._workload.is_readable)
 
     def _try_pin(self) -> None:
         """Neither a move nor a power cut may bring the service to another node."""
@@ -160,8 +165,9 @@ class Episode:
         self._add("--no-wait")
         if not wait_until(self._judge.hosts, PATIENCE_S):
             raise Violation("not running", f"{self._workload.name} does not start")
-        self._outage(self._judge.hosts()[0])
-        self._lift_pin()
+        with self._judge.pin_allowed():
+            self._outage(self._judge.hosts()[0])
+        self._settle_and_unpin()
 
     @property
     def _engine(self) -> Engine:
@@ -181,9 +187,9 @@ class Episode:
         self._site.everywhere(f"systemctl stop {name} || true")
 
     def _meet(self, latecomer: str) -> None:
-        self._judge.settle()
+        self._judge.wait_running(without="")
         self._judge.await_bystanders(self._judge.hosts()[0], [BYSTANDER + LATE])
-        self._lift_pin(latecomer)
+        self._settle_and_unpin(latecomer)
 
     @contextmanager
     def _stalled(self, node: str) -> Iterator[None]:
