@@ -169,7 +169,7 @@ def test_a_purge_keeps_only_the_users_of_a_disk_blocked(call, tmp_path):
 def test_a_purge_frees_docker_and_libvirt(call, tmp_path):
     assert f"libvirt_hook={host_files.LIBVIRT_HOOK}\n" in LIBRARY.read_text()
     assert call("release_supervisors") == ""
-    guards = (host_files.supervisor_drop_in("docker.service"), tmp_path / "hook")
+    guards = (*map(host_files.supervisor_drop_in, ("docker.service", "machine-.scope")), tmp_path / "hook")
     for guard in guards:
         host_files.update(guard, "")
     assert "restart policies" in call("release_supervisors")

@@ -157,7 +157,7 @@ def install_guard(unit: str, text: str, outlasting: Sequence[str] = ()) -> None:
     if outlasting:
         update(_stop_order_path(unit), f"[Unit]\nAfter={' '.join(outlasting)}\n", durably=True)
     else:
-        _remove_drop_in(_stop_order_path(unit))
+        remove_drop_in(_stop_order_path(unit))
     # After a power cut, a lost guard would let an enabled unit start at boot.
     update(guard_path(unit), text, durably=True)
     remove_holds(unit)
@@ -186,15 +186,15 @@ def bound_mounts(text: str) -> list[str]:
 def remove_guard(unit: str) -> None:
     """Delete a unit's drop-in and claims. systemd must reload afterwards."""
     with SUPERVISOR_LOCK:
-        _remove_drop_in(_stop_order_path(unit))
-        _remove_drop_in(guard_path(unit))
+        remove_drop_in(_stop_order_path(unit))
+        remove_drop_in(guard_path(unit))
         (CLAIMS / unit).unlink(missing_ok=True)
         if CLAIMS.exists() and not any(guard_path(other).exists() for other in os.listdir(CLAIMS)):
             for path in (LIBVIRT_HOOK, *UNITS.glob(f"*.d/{SUPERVISOR_DROP_IN}")):
-                _remove_drop_in(path)
+                remove_drop_in(path)
 
 
-def _remove_drop_in(path: Path) -> None:
+def remove_drop_in(path: Path) -> None:
     path.unlink(missing_ok=True)
     with suppress(OSError):
         path.parent.rmdir()

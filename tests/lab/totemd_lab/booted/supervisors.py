@@ -83,6 +83,15 @@ def install_libvirt(host: BootedNode) -> None:
     host.flush()
 
 
+def give_guests_scopes(host: BootedNode) -> None:
+    """Have libvirt put each guest into a scope, as on a real host. It does so only if it sees a cgroup controller."""
+    host.write("/etc/libvirt/controllers", "misc\n")
+    view = "[Service]\nBindReadOnlyPaths=/etc/libvirt/controllers:/sys/fs/cgroup/cgroup.controllers\n"
+    host.write("/etc/systemd/system/libvirtd.service.d/controllers.conf", view)
+    host.must("systemctl", "daemon-reload")
+    host.must("systemctl", "restart", "libvirtd")
+
+
 def domain_xml(name: str) -> str:
     """Return a guest without a disk. It idles in its BIOS, and ignores `virsh shutdown`."""
     return _DOMAIN.format(name=name)

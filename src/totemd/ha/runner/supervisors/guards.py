@@ -22,6 +22,9 @@ _HEADING: Final = (
 _ORDER: Final = f"{_HEADING}[Unit]\nBefore=totemd-services-shutdown.service\n"
 _RELOAD_SYSTEMD: Final = ("systemctl", "daemon-reload")
 _LIBVIRT_DAEMONS: Final = ("libvirtd.service", "virtqemud.service")
+# The drop-ins of these names apply to all scopes whose names begin so, including libpod-conmon-*.scope.
+_PODMAN_SCOPES: Final = "libpod-.scope"
+_LIBVIRT_SCOPES: Final = "machine-.scope"
 
 
 @cache
@@ -73,11 +76,29 @@ def install(claims: Mapping[str, Collection[Claim]]) -> None:
             else:
                 (host_files.CLAIMS / unit).unlink(missing_ok=True)
         for supervisor in supervisors:
-            _hook_into(supervisor)
+            _write(supervisor, _files(supervisor))
     for supervisor in supervisors:
-        if _reload_mark(supervisor).exists():
-            _reload(supervisor)
-            _reload_mark(supervisor).unlink(missing_ok=True)
+        _load_changes(supervisor)
+
+
+def order_docker_scopes(scopes: Collection[str], existing: Collection[str]) -> None:
+    """Make a shutdown stop these scopes after the services, and forget those that no longer exist. Raises OSError."""
+    drop_in = host_files.supervisor_drop_in
+    with host_files.SUPERVISOR_LOCK:
+        for path in list(host_files.UNITS.glob(f"docker-*.scope.d/{host_files.SUPERVISOR_DROP_IN}")):
+            if path.parent.stem not in existing:
+                host_files.remove_drop_in(path)
+        # The last service may have been removed in the meantime.
+        if drop_in("docker.service").exists():
+            _write(Supervisor.DOCKER, {drop_in(scope): _ORDER for scope in scopes})
+    if scopes:
+        _load_changes(Supervisor.DOCKER)
+
+
+def _load_changes(supervisor: Supervisor) -> None:
+    if _reload_mark(supervisor).exists():
+        _reload(supervisor)
+        _reload_mark(supervisor).unlink(missing_ok=True)
 
 
 def _script_path() -> Path:
@@ -97,15 +118,16 @@ def _files(supervisor: Supervisor) -> dict[Path, str]:
         return {drop_in("docker.service"): f"{_ORDER}[Service]\nExecStartPre=/bin/sh -c '{call}'\n"}
     if supervisor is Supervisor.PODMAN:
         call += "; exec podman start --all --filter restart-policy=always"
-        return {drop_in("podman-restart.service"): f"{_ORDER}[Service]\nExecStart=\nExecStart=/bin/sh -c '{call}'\n"}
-    files = {drop_in(unit): _ORDER for unit in _LIBVIRT_DAEMONS}
+        restart = f"{_ORDER}[Service]\nExecStart=\nExecStart=/bin/sh -c '{call}'\n"
+        return {drop_in("podman-restart.service"): restart, drop_in(_PODMAN_SCOPES): _ORDER}
+    files = {drop_in(unit): _ORDER for unit in (*_LIBVIRT_DAEMONS, _LIBVIRT_SCOPES)}
     files[drop_in("libvirt-guests.service")] = f"{_ORDER}[Service]\nExecStartPre=/bin/sh -c '{call}-guests'\n"
     files[host_files.LIBVIRT_HOOK] = f'#!/bin/sh\n{_HEADING}{call} "$@"\n'
     return files
 
 
-def _hook_into(supervisor: Supervisor) -> None:
-    for path, text in _files(supervisor).items():
+def _write(supervisor: Supervisor, files: Mapping[Path, str]) -> None:
+    for path, text in files.items():
         if not path.exists() or path.read_text(errors="replace") != text:
             _reload_mark(supervisor).touch()
             path.parent.mkdir(parents=True, exist_ok=True)
