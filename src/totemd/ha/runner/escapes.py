@@ -85,6 +85,11 @@ def is_only_through_helpers(unit: Unit) -> bool:
     return bool(unit.handover) and not predict(unit, _lines(map(" ".join, unit.starts)))
 
 
+def start_lines(unit: Unit) -> Iterator[str]:
+    """Yield all commands of a unit's start, and the lines of their shell scripts. May block."""
+    return _lines(map(" ".join, (*unit.starts, *unit.helpers)))
+
+
 def _start_commands(unit: Unit) -> list[str]:
     helpers = unit.helpers if stops_through_supervisor(unit) else ()
     return [" ".join(words) for words in (*unit.starts, *helpers)]

@@ -44,6 +44,11 @@ def template_of(name: str) -> str:
     return f"{name.partition('@')[0]}@.{name.rpartition('.')[2]}" if "@" in name else ""
 
 
+def vital_role(name: str) -> str:
+    """Return what the host loses without a unit of this name; "" for ordinary units."""
+    return next((role for role, pattern in _VITAL.items() if pattern.match(name)), "")
+
+
 def _programs(properties: Mapping[str, Any]) -> list[str]:
     """Return the programs that must exist before a start. The first command may create those that are not installed."""
     commands = (*properties.get("ExecStartPre", ()), *properties.get("ExecStart", ()))
@@ -146,7 +151,7 @@ class Unit:
         """Whether containers or guests were recorded as the unit's when it was examined."""
 
         aliases = (self.name, *names("Names"))
-        self.vital = next((role for role, pattern in _VITAL.items() if any(map(pattern.match, aliases))), "")
+        self.vital = next(filter(None, map(vital_role, aliases)), "")
         """What the host loses without this unit; empty for ordinary units."""
         self.sets_up_network = self.kind == "service" and "network.target" in names("Before")
         self.is_special = self.kind == "target" and (
