@@ -38,6 +38,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "has_receiver",
     "is_unproven",
     "left_for_shutdown",
+    "lifts_pin",
     "manner",
     "memory_mib",
     "migration",

@@ -5,6 +5,7 @@ import mmap
 import os
 import shlex
 import subprocess
+import time
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -14,18 +15,49 @@ from unit_models import make_unit
 from totemd.ha import host_files
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, Activity
+from totemd.ha.core.model.payload_names import PayloadName
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.sources.scheduler import Scheduler
-from totemd.ha.runner.supervisors import commands, engines, guards, watch
-from totemd.ha.runner.supervisors.claims import analyse
+from totemd.ha.runner.supervisors import commands, engines, guards, survey, watch
+from totemd.ha.runner.supervisors.claims import Claim, Supervisor
+from totemd.ha.runner.supervisors.confirmation import Start
+from totemd.ha.runner.supervisors.proposals import propose
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.workload import SystemdWorkload
+from totemd.ownership.rules import UnitPayload
 from totemd.ownership.states import State
 
 UNIT = "app.service"
 SCRIPT = guards.script()
+START = Start(10, 20)
+EARLIER = 5
+MEANWHILE = 15
+ONESHOT = {"Type": "oneshot", "RemainAfterExit": True}
+SHOP = """\
+services:
+  db:
+    restart: always
+  exporter:
+    profiles:
+    - host
+    restart: always
+  job:
+    restart: 'no'
+  web:
+    depends_on:
+      db:
+        condition: service_started
+    environment:
+      restart: always
+    profiles:
+    - app
+volumes:
+  data: {}
+"""
+"""As compose 1 prints it."""
 
 
 def unit_of(command, name=UNIT, **properties):
@@ -38,12 +70,52 @@ def unit_of(command, name=UNIT, **properties):
     return unit
 
 
+def id_of(container):
+    return container.encode().hex().ljust(64, "0")
+
+
+def scope_with(unit):
+    scope = Scope()
+    scope.members[unit.name] = Member(unit, "", Role.WORKER)
+    scope.start_order = [unit.name]
+    return scope
+
+
 class Host:
     """A directory with a host's files, and with scripts in place of its programs."""
 
     def __init__(self, root):
         self.root = root
         self.program("systemctl", "echo inactive")
+        self.processes = {}
+        """By a pid that Linux never gives out, the container and its start time."""
+        self.start = None
+        """The last start of the service's unit, which is up unless this is None."""
+
+    async def properties(self, name):
+        if self.start is None or name != UNIT:
+            return {}
+        moments = {"InactiveExit": self.start.began_s, "ActiveEnter": self.start.ended_s}
+        return {f"{key}TimestampMonotonic": moment_s * 1e6 for key, moment_s in moments.items()}
+
+    def run(self, name, started_s, labels=None, policy="always"):
+        pid = 2**23 + len(self.processes)
+        self.processes[pid] = name, started_s
+        config = self.container(name, labels, pid=pid)
+        config.with_name("hostconfig.json").write_text(json.dumps({"RestartPolicy": {"Name": policy}}))
+        return config
+
+    def compose(self, configuration, project="shop", directory="shop"):
+        """Run no container, but let compose know the ids of a project's."""
+        self.write(f"{directory}/compose.yaml", "")
+        self.write("configuration", configuration)
+        listing = f'cd {self.root}/var/lib/docker/containers; grep -l \'project":"{project}"\' */config.v2.json'
+        self.program(
+            "docker-compose",
+            f"case $* in *config) cat {self.root}/configuration ;; "
+            f"*'ps -q') {listing} | cut -d/ -f1 ;; *) exit 1 ;; esac",
+        )
+        return {"WorkingDirectory": str(self.root / directory)}
 
     def write(self, name, text):
         path = self.root / name
@@ -57,24 +129,33 @@ class Host:
     def calls(self, name):
         return (self.root / f"{name}.log").read_text().splitlines()
 
-    def container(self, name, labels=None, *, running=True, root="var/lib/docker"):
+    def container(self, name, labels=None, *, running=True, root="var/lib/docker", pid=0):
         config = {
-            "State": {"Running": running, "Pid": 0},
+            "State": {"Running": running, "Pid": pid},
             "Config": {"Labels": {f"com.docker.compose.{key}": str(text) for key, text in (labels or {}).items()}},
             "Name": f"/{name}",
             "HasBeenStartedBefore": True,
         }
         text = json.dumps(config, separators=(",", ":")).replace("&", "\\u0026")
-        return self.write(f"{root}/containers/{name}/config.v2.json", text)
+        return self.write(f"{root}/containers/{id_of(name)}/config.v2.json", text)
 
-    def manage(self, unit, service="app"):
+    def manage(self, unit, *named, service="app", stored=()):
         host_files.update(host_files.guard_path(unit.name), host_files.guard_text(service, unit.name, watched=True))
-        scope = Scope()
-        scope.members[unit.name] = Member(unit, "", Role.WORKER)
-        supervised = watch.Supervised(lambda _: True, lambda: None)
-        supervised.follow(scope)
-        trio.run(supervised.guard)
+        supervised = watch.Supervised(self, lambda _: self.start is not None, lambda: None)
+        supervised.name(map(PayloadName.parse, named))
+        supervised.recall(stored, ())
+        supervised.follow(scope_with(unit))
+        look(supervised)
         return supervised
+
+    def own_web(self):
+        """Manage a service whose container an owner has confirmed."""
+        return self.manage(unit_of("docker start web"), stored=confirmed("docker:web"))
+
+    def inherit(self, *patterns):
+        """Install a claim as release 0.5.0 would."""
+        host_files.update(host_files.guard_path(UNIT), host_files.guard_text("app", UNIT, watched=True))
+        guards.install({UNIT: [Claim(Supervisor.DOCKER, patterns)]})
 
     def start_unit(self, name):
         """Run the last command of a supervisor's drop-in."""
@@ -106,7 +187,27 @@ def host(tmp_path, monkeypatch):
         host.program(name)
     host.write("run/docker.pid", str(os.getpid()))
     engines._docker_roots.cache_clear()
+    text_of = engines.text_of
+
+    def cgroup_or_text(path):
+        cgroups = {f"/proc/{pid}/cgroup": id_of(name) for pid, (name, _) in host.processes.items()}
+        return cgroups.get(path) or text_of(path)
+
+    monkeypatch.setattr(engines, "text_of", cgroup_or_text)
+    monkeypatch.setattr(engines, "_started_s", lambda pid: host.processes.get(pid, ("", 0))[1])
     return host
+
+
+def look(supervised):
+    trio.run(lambda: supervised._renew(may_ask=True))
+
+
+def confirmed(*names):
+    return tuple(UnitPayload(UNIT, name, is_confirmed=True) for name in names)
+
+
+def report_of(supervised):
+    return supervised.describe(ManagedUnit(UNIT))
 
 
 def warnings_of(supervised):
@@ -114,135 +215,260 @@ def warnings_of(supervised):
     return " ".join(caveat.text for caveat in supervised._review())
 
 
+def proposed_by(unit):
+    proposal = propose(unit)
+    survey.ask_compose([proposal])
+    return sorted(map(str, proposal.names))
+
+
+def of_shop(service, project="shop"):
+    return {"project": project, "service": service}
+
+
 @pytest.mark.parametrize(
     ("command", "names"),
     [
-        ("/usr/bin/docker run -dit -p80:80 -e A=b --rm --name a.b image --name other", "a.b"),
-        ("docker container run --name=${NAME} $OPTIONS image", "web"),
-        ("docker start -a web a.b", "web a.b"),
-        ("sh -c 'echo docker start other; N=web; exec sudo docker start $N >/dev/null 2>&1'", "web"),
-        ("sh -c 'id=$(docker run -d --name web image) && docker restart other'", "web"),
-        ("podman run --cgroups=split --restart=always --name web image", "web"),
+        ("/usr/bin/docker run -dit -p80:80 -e A=b --rm --name a.b image --name other", "docker:a.b"),
+        ("docker container run --name=${NAME} $OPTIONS image", "docker:web"),
+        ("docker start -a web a.b $UNSET", "docker:a.b docker:web"),
+        ("sh -c 'echo docker start other; N=web; exec sudo docker start $N >/dev/null 2>&1'", "docker:web"),
+        ("sh -c '(docker start other)\ndocker start `pwd`\ndocker start web'", "docker:web"),
+        ("podman run --cgroups=split --restart=always --name web image", "podman:web"),
         ("podman run --cgroups=split --name web image", ""),
-        ("virsh -c qemu:///system start --force-boot web", "web"),
-        ("virsh create guest.xml", "web"),
-        ("sh -c 'up() { virsh start web; }; case $1 in start) up;; esac' sh start", "web"),
-        ("sh bin/launch a.b", "a.b web"),
+        ("virsh -c qemu:///system start --force-boot web", "libvirt:web"),
+        ("virsh create guest.xml", "libvirt:web"),
+        ("sh bin/launch a.b", "libvirt:a.b libvirt:web"),
     ],
 )
-def test_a_command_claims_exactly_what_it_names(host, command, names):
+def test_a_command_proposes_what_it_names(host, command, names):
     host.write("guest.xml", "<!-- <name>other</name> --><domain><name>web</name></domain>")
     host.write("bin/launch", 'cd "$(dirname "$0")"/..\n# virsh start other\nvirsh start "$1"\nvirsh create guest.xml')
     variables = {"Environment": ["NAME=other"], "EnvironmentFiles": [(str(host.write("env", 'NAME="web"')), False)]}
-    analysis = analyse(unit_of(command, WorkingDirectory=str(host.root), **variables))
-    assert not analysis.doubts
-    for name in ("web", "web2", "a.b", "a-b", "other"):
-        is_claimed = any(claim.covers(claim.supervisor, f'"Name":"/{name}"') for claim in analysis.claims)
-        assert is_claimed == (name in names.split())
+    assert proposed_by(unit_of(command, WorkingDirectory=str(host.root), **variables)) == names.split()
 
 
 @pytest.mark.parametrize(
-    ("command", "properties", "advice"),
+    ("options", "services"),
     [
-        ("docker run image --name web", {}, "put --name"),
-        ("docker run --restart always image", {}, "put --name"),
-        ("docker run --restart always $IMAGE serve", {}, "put --name"),
-        ("docker run --restart always --env-file /site image serve", {}, "put --name"),
-        ("podman run --restart always image", {"User": "1000"}, "put --name"),
-        ("podman run --restart always --name web image", {"User": "1000"}, "as root"),
-        ("docker run --restart always --name $UNSET image", {}, "fixed names"),
-        ("docker run $OPTIONS --restart=always image", {}, "put --name"),
-        ("docker run --restart no image", {}, "put --name"),
-        ("docker start $UNSET", {}, "fixed names"),
-        ("docker --context other start web", {}, "default connection"),
-        ("docker start web", {"Environment": ["DOCKER_CONTEXT=rootless"]}, "default connection"),
-        ("podman start web", {"User": "1000"}, "as root"),
-        ("podman pod start web", {}, "by its name"),
-        ("sh -c 'case $1 in a) docker start a;; b) docker start b;; esac' sh a", {}, "other units"),
-        ("sh -c 'if [ $1 = a ]; then docker start a; else docker start b; fi' sh a", {}, "other units"),
-        ("lxc-start -n web", {}, "inside the unit"),
-        ("make up", {"RemainAfterExit": True, "After": ["docker.service"]}, "directly"),
-        ("server", {"ExecStartPre": "docker start database"}, "start it in ExecStart="),
+        ("up -d", "db job"),
+        ("--profile app up -d", "db job web"),
+        ("up -t 5 web -d", "db web"),
+        ("up --no-deps web", "web"),
+        ("exec web start", ""),
     ],
 )
-def test_what_is_not_certain_is_a_warning_and_no_claim(host, command, properties, advice):
+@pytest.mark.parametrize("heading", ["", "name: shop\n"])
+def test_compose_is_asked_for_its_project_and_services(host, heading, options, services):
+    configuration = heading + SHOP
+    if heading:
+        # compose 2 leaves out what its profiles disable.
+        configuration = configuration.replace("  exporter:\n    profiles:\n    - host\n    restart: always\n", "")
+        if options == "up -d":
+            configuration = configuration.partition("  web:")[0]
+    unit = unit_of(f"docker-compose -p Shop {options}", **host.compose(configuration))
+    for service in ("db", "web"):
+        host.run(f"other-{service}", EARLIER, of_shop(service, "other"))
+        host.run(service, EARLIER, of_shop(service))
+    assert proposed_by(unit) == [f"compose:shop/{service}" for service in services.split()]
+    for call in host.calls("docker-compose") if services else ():
+        assert call.startswith("-p Shop")
+        assert call.endswith(("config", "config web", "ps -q"))
+
+
+def test_only_what_is_proposed_and_starts_with_the_unit_is_stopped_and_guarded(host):
+    unit = unit_of("docker-compose --profile app up -d", **host.compose(SHOP))
+    host.start = START
+    host.run("db", MEANWHILE, of_shop("db"))
+    host.run("exporter", EARLIER, of_shop("exporter"))
+    host.run("other-db", EARLIER, of_shop("db", "other"))
+    supervised = host.manage(unit)
+    assert report_of(supervised) == ManagedUnit(UNIT, payloads=confirmed("compose:shop/db"))
+    assert not warnings_of(supervised)
+    assert [guest.name for guest in supervised.tracker.listing.active()] == ["db"]
+    assert supervised.sees_all_of(UNIT)
+    assert host.skipped_by_docker() == {"db"}
+
+
+@pytest.mark.parametrize("command", ["python3 /srv/wrapper.py", "docker start $UNSET", "docker start other"])
+def test_what_starts_with_a_unit_unproposed_pins_it_and_is_left_alone(host, command):
+    host.start = START
+    config = host.run("web", MEANWHILE)
+    host.run("brief", MEANWHILE, policy="no")
+    host.run("older", EARLIER)
+    supervised = host.manage(unit_of(command))
+    assert warnings_of(supervised).endswith("set --payload docker:web")
+    assert report_of(supervised).may_return
+    assert supervised.suspicion().is_absent
+    trio.run(supervised.stop, UNIT, 0)
+    assert not (host.root / "docker.log").exists()
+    assert not guards.read_claims()
+
+    # Its restart policy has given it a later start time, and the runner is new.
+    host.run("web", 99)
+    supervised = host.manage(unit_of(command), stored=report_of(supervised).payloads)
+    assert report_of(supervised).may_return
+    config.unlink()
+    look(supervised)
+    assert not report_of(supervised).payloads
+
+
+def test_a_unit_that_sets_something_up_is_not_affected(host):
+    host.start = START
+    host.run("older", EARLIER)
+    supervised = host.manage(unit_of("ip route add 192.0.2.0/24 dev lo", ExecStop="true", **ONESHOT))
+    assert report_of(supervised) == ManagedUnit(UNIT)
+    assert not warnings_of(supervised)
+
+
+def test_a_name_replaces_the_reading_and_all_that_is_confirmed(host):
+    host.start = START
+    for name in ("web", "db", "other"):
+        host.run(name, MEANWHILE)
+    unit = unit_of("docker-compose up -d", **host.compose(SHOP))
+    supervised = host.manage(unit, "docker:db", stored=confirmed("docker:web"))
+    assert report_of(supervised) == ManagedUnit(UNIT, escapes=True)
+    assert not (host.root / "docker-compose.log").exists()
+    assert host.skipped_by_docker() == {"db"}
+    supervised.name(())
+    look(supervised)
+    assert not guards.read_claims()
+
+
+def test_a_name_that_matches_nothing_pins_the_service(host, monkeypatch):
+    monkeypatch.setattr(watch, "OTHER_DELAY_S", -1)
+    host.start = START
+    supervised = host.manage(unit_of("server"), "docker:wbe")
+    assert "correct the setting" in warnings_of(supervised)
+    assert report_of(supervised).may_return
+    assert not supervised.sees_all_of(UNIT)
+
+
+def test_a_proposed_container_that_the_unit_has_not_started_bars_a_start_but_fails_no_stop(host):
+    host.run("web", EARLIER)
+    unit = unit_of("docker start web")
+    supervised = host.manage(unit)
+    assert supervised.suspicion().activity is Activity.UNKNOWN
+    assert trio.run(supervised.observe) == CLEAR
+    assert not report_of(supervised).may_return
+    assert not guards.read_claims()
+    for start, stopped, barring in ((START, [], ["docker:web"]), (Start(1, 9), ["docker:web"], [])):
+        preview = watch.Preview(scope_with(unit), (), {UNIT: start})
+        assert (preview.stopped, preview.barring) == (stopped, barring)
+        assert bool(preview.returning) == bool(barring)
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_the_service_is_pinned_from_before_its_first_start_until_that_is_over(host, has_started):
+    supervised = host.manage(unit_of("docker start web"))
+    assert not report_of(supervised).may_return
+    supervised.begin_start([UNIT])
+    assert supervised.unrecorded_pins() == [UNIT]
+    supervised.recall((), [UNIT])
+    assert not supervised.unrecorded_pins()
+    look(supervised)
+    assert report_of(supervised).may_return
+    if has_started:
+        host.run("web", time.monotonic())
+    trio.run(supervised.end_start)
+    payloads = confirmed("docker:web") if has_started else ()
+    assert report_of(supervised) == ManagedUnit(UNIT, lifts_pin=True, payloads=payloads)
+    assert bool(guards.read_claims()) == has_started
+
+
+@pytest.mark.parametrize(
+    ("command", "is_pinned"),
+    [("docker start web", False), ("docker start web db", True), ("docker run --rm --name db image", False)],
+)
+def test_a_later_start_is_pinned_only_for_a_new_container_that_may_return(host, command, is_pinned):
+    supervised = host.manage(unit_of(command), stored=confirmed("docker:web"))
+    supervised.begin_start([UNIT])
+    assert bool(supervised.unrecorded_pins()) == is_pinned
+
+
+def test_a_proposal_that_matches_nothing_pins_the_service(host):
+    host.start = START
+    supervised = host.manage(unit_of("docker start web"))
+    assert "is not on this host" in warnings_of(supervised)
+    assert report_of(supervised).may_return
+    assert not supervised.sees_all_of(UNIT)
+
+
+@pytest.mark.parametrize("start", [START, None])
+def test_a_claim_of_release_0_5_is_narrowed_to_what_the_unit_starts(host, start):
+    host.start = start
+    host.inherit('"com.docker.compose.project":"(shop)"')
+    host.run("exporter", EARLIER, of_shop("exporter"))
+    if start:
+        host.run("db", EARLIER, of_shop("db"))
+    else:
+        host.container("db", of_shop("db"), running=False)
+    supervised = host.manage(unit_of("docker-compose up -d", **host.compose(SHOP)))
+    look(supervised)
+    assert report_of(supervised) == ManagedUnit(UNIT, payloads=confirmed("compose:shop/db") if start else ())
+    assert host.skipped_by_docker() == {"db"}
+
+
+def test_a_guard_outlasts_an_owner_of_release_0_5_and_a_missing_file(host):
+    host.container("web", running=False)
+    script = host.write("disk/start", "#!/bin/sh\ndocker start web")
+    supervised = host.manage(unit_of(str(script)), stored=confirmed("docker:web"))
+    supervised.recall((), ())
+    look(supervised)
+    script.unlink()
+    look(supervised)
+    assert host.skipped_by_docker() == {"web"}
+
+
+@pytest.mark.parametrize("still_runs", [True, False])
+def test_a_confirmation_outlasts_an_edit_until_the_unit_runs_without_the_container(host, still_runs):
+    host.start = START
+    host.run("db", MEANWHILE)
+    if still_runs:
+        host.run("web", EARLIER)
+    supervised = host.manage(unit_of("docker start db"), stored=confirmed("docker:web"))
+    assert report_of(supervised).payloads == confirmed("docker:db", *["docker:web"] * still_runs)
+
+
+@pytest.mark.parametrize(
+    ("command", "properties", "advice", "may_return"),
+    [
+        ("docker run image --name web", {}, "put --name", False),
+        ("docker run $OPTIONS --restart=always image", {}, "put --name", True),
+        ("docker run --restart no image", {}, "put --name", False),
+        ("podman run --restart always --name web image", {"User": "1000"}, "as root", True),
+        ("podman kube play pod.yaml", {"User": "1000"}, "as root", True),
+        ("docker --context other start web", {}, "default connection", True),
+        ("docker start web", {"Environment": ["DOCKER_CONTEXT=rootless"]}, "default connection", True),
+        ("docker start $UNSET", {}, "--payload", False),
+        ("podman pod start web", {}, "--payload", False),
+        ("lxc-start -n web", {}, "inside the unit", False),
+        ("make up", {"RemainAfterExit": True, "After": ["docker.service"]}, "--payload", False),
+        ("server", {"ExecStartPre": "docker start database"}, "start it in ExecStart=", False),
+        ("server", {"ExecStartPre": "docker run -d --restart always app"}, "put --name", True),
+    ],
+)
+def test_what_cannot_be_proposed_is_a_warning_and_no_claim(host, command, properties, advice, may_return):
     unit = unit_of(command, **properties)
     supervised = host.manage(unit)
     assert advice in warnings_of(supervised)
-    may_return = "always" in command or " start " in command
-    assert supervised.may_return(UNIT) == may_return
-    assert not watch.Preview([unit]).through_helpers
-    assert all(claim.is_mark for claim in guards.read_claims().get(UNIT, ()))
-    assert bool(watch.Preview([unit]).returning) == may_return
-
-
-@pytest.mark.parametrize(
-    ("command", "files", "may_return"),
-    [
-        ("podman-compose up", {"compose.yaml": "  restart: always"}, True),
-        ("podman compose up", {"compose.yaml": "", "compose.override.yml": "  restart: $POLICY"}, True),
-        ("podman-compose up", {"compose.yaml": "include:"}, True),
-        ("podman-compose up", {"compose.yaml": "  restart: 'no'\n  # restart: always"}, False),
-        ("docker compose -f $UNSET up", {}, True),
-        ("docker compose up", {"compose.yaml": "  restart: always"}, False),
-        ("docker compose up web", {"compose.yaml": "  restart: always\n  depends_on: [db]"}, True),
-        ("podman kube play pod.yaml", {}, True),
-        ("virsh start web", {}, True),
-        ("docker run image start", {}, False),
-        ("sh -c '. unmounted/names; docker start $NAME'", {}, False),
-    ],
-)
-def test_a_restart_policy_need_not_be_on_the_command_line(host, command, files, may_return):
-    for name, text in files.items():
-        host.write(name, text)
-    unit = unit_of(command, User="1000", WorkingDirectory=str(host.root))
-    assert bool(analyse(unit).why_returning) == may_return
-
-
-def test_what_a_unit_starts_early_may_return_unless_it_may_be_the_hosts():
-    assert analyse(unit_of("server", ExecStartPre="docker run -d --restart always app")).why_returning
-    assert analyse(unit_of("server", ExecStartPre="docker start $X", ExecStop="docker stop $X")).why_returning
-    assert not analyse(unit_of("server", ExecStartPre="docker start $X")).why_returning
+    assert report_of(supervised).may_return == may_return
+    assert not guards.read_claims()
+    assert bool(watch.Preview(scope_with(unit), (), {}).returning) == may_return
 
 
 def test_what_a_unit_starts_early_and_stops_is_its_payload(host):
-    host.container("web")
+    host.run("web", MEANWHILE)
     unit = unit_of("docker wait web", ExecStartPre="docker start web", ExecStop="docker stop web")
-    assert unit.handover
-    assert watch.Preview([unit]).active == [UNIT]
-    assert watch.Preview([unit]).through_helpers == {UNIT}
-
-
-@pytest.mark.parametrize(
-    ("command", "files", "expected"),
-    [
-        ("docker compose up -d", {}, "v1 v2"),
-        ("docker-compose up -t 5 web -d", {}, "v1"),
-        ("docker compose -f other.yml up", {}, "other-file"),
-        ("docker compose -p staging start", {}, "other-project"),
-        ("docker compose up", {".env": "COMPOSE_PROJECT_NAME=staging"}, "other-project"),
-        ("docker compose up", {".env": "COMPOSE_FILE=other.yml:more.yml"}, "other-file"),
-        ("docker compose up", {"compose.yaml": "name: 'staging'"}, "v1 v2 other-project"),
-    ],
-)
-def test_the_guard_and_the_runner_agree_on_a_compose_project(host, command, files, expected):
-    for name, text in ({"compose.yaml": ""} | files).items():
-        directory = host.write(f"R&D (1)/{name}", text).parent
-    own = {"project": "rd1", "project.working_dir": directory, "project.config_files": "compose.yaml", "service": "web"}
-    host.container("v1", own)
-    host.container("v2", own | {"project.config_files": f"{directory}/compose.yaml,/more.yml", "service": "db"})
-    host.container("other-file", own | {"project.config_files": "other.yml"})
-    host.container("other-project", own | {"project": "staging"})
-    host.container("other-directory", own | {"project.working_dir": "/opt/rd1"})
-    listing = trio.run(host.manage(unit_of(command, WorkingDirectory=str(directory))).tracker.look)
-    assert {guest.name for guest in listing.active()} == set(expected.split()) == host.skipped_by_docker()
+    preview = watch.Preview(scope_with(unit), (), {UNIT: START})
+    assert preview.active == [UNIT]
+    assert preview.through_helpers == {UNIT}
 
 
 @pytest.mark.parametrize("root", ["var/lib/docker", "data", "data/1000.1000"])
 def test_docker_restarts_a_container_only_on_the_owner(host, root):
     host.write("etc/docker/daemon.json", json.dumps({"data-root": f"{host.root}/data"}))
     host.container("web", root=root)
-    supervised = host.manage(unit_of("docker start web"))
+    supervised = host.own_web()
     ServiceFiles("app").owner.touch()
     assert not host.skipped_by_docker()
     assert trio.run(supervised.observe).evidence == "the docker container web is still running"
@@ -261,7 +487,7 @@ def test_the_guard_finds_a_data_root_and_overwrites_one_byte_in_place(host, root
     host.write("etc/default/docker", f'DOCKER_OPTS="{options.format(host.root)}"')
     config = host.container("web", root=root)
     expected = config.read_text().replace("HasBeen", "_asBeen")
-    host.manage(unit_of("docker start web"))
+    host.own_web()
     with config.open() as same_file:
         assert host.skipped_by_docker() == {"web"}
         assert same_file.read() == expected
@@ -272,14 +498,14 @@ def test_a_former_data_root_does_not_block_a_stop(host, is_running):
     host.write("etc/docker/daemon.json", json.dumps({"data-root": f"{host.root}/data"}))
     host.container("web")
     host.container("web", root="data", running=is_running)
-    supervised = host.manage(unit_of("docker start web"))
+    supervised = host.own_web()
     with host.write("data/volumes/metadata.db", "bolt").open("r+") as database, mmap.mmap(database.fileno(), 0):
         assert trio.run(supervised.observe).is_present == is_running
 
 
 def test_the_owner_restarts_no_container_before_its_disk_is_mounted(host):
     host.container("web")
-    host.manage(unit_of("docker start web"))
+    host.own_web()
     ServiceFiles("app").owner.touch()
     for mounts, skipped in ((["proc.mount"], set()), (["proc-1.mount", "proc.mount"], {"web"})):
         host_files.guard_path(UNIT).write_text(host_files.guard_text("app", UNIT, watched=True, mounts=mounts))
@@ -289,18 +515,17 @@ def test_the_owner_restarts_no_container_before_its_disk_is_mounted(host):
 @pytest.mark.parametrize("program", ["grep", "dd"])
 def test_docker_does_not_start_if_its_guard_fails(host, program):
     host.container("web")
-    host.manage(unit_of("docker start web"))
+    host.own_web()
     host.program(program, "exit 2")
     assert host.start_unit("docker.service")
 
 
 def test_podman_restarts_only_other_containers(host):
-    supervised = host.manage(unit_of("podman start web"))
+    host.manage(unit_of("podman start web"), "podman:web")
     host.program("systemctl", "echo ExecStart=podman start --all --filter restart-policy=always")
     host.program("podman", """[ $1 != ps ] || echo 'a1 "Name":"/web" null\nb2 "Name":"/web2" null'""")
     assert host.start_unit("podman-restart.service") == 0
     assert [call for call in host.calls("podman") if call.startswith("start")] == ["start b2"]
-    assert trio.run(supervised.observe).activity is Activity.UNKNOWN
 
 
 def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
@@ -308,8 +533,8 @@ def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
         return bool(subprocess.run([host_files.LIBVIRT_HOOK, *words], input=b"<domain/>", check=False).returncode)
 
     host.program("systemctl", "echo active")
-    supervised = host.manage(unit_of("virsh start mail"))
-    host.manage(unit_of("docker start web", "web.service"), "web")
+    supervised = host.manage(unit_of("virsh start mail"), "libvirt:mail")
+    host.manage(unit_of("docker start web", "web.service"), "docker:web", service="web")
     assert "reload libvirtd.service" in host.calls("systemctl")
     assert not is_refused("web", "prepare")
     assert not is_refused("mail", "reconnect")
@@ -326,7 +551,7 @@ def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
 
 
 def test_libvirt_resumes_only_other_guests(host):
-    host.manage(unit_of("virsh start mail"))
+    host.manage(unit_of("virsh start mail"), "libvirt:mail")
     for name, uuid in (("mail", "a-1"), ("mail2", "b-2")):
         host.write(f"etc/libvirt/qemu/{name}.xml", f"<domain>\n  <uuid>{uuid}</uuid>\n</domain>\n")
     resumed = host.write("var/lib/libvirt/libvirt-guests", "default a-1 b-2\n")
@@ -334,187 +559,79 @@ def test_libvirt_resumes_only_other_guests(host):
     assert resumed.read_text() == "default b-2\n"
 
 
-def test_a_start_claims_what_a_script_on_its_own_mount_names_before_running_it(host):
+def test_a_start_reads_a_script_on_its_own_mount_before_running_it(host):
     unit = unit_of(f"{host.root}/disk/start", Requires=["srv.mount"], After=["srv.mount", "docker.service"])
-    host.manage(unit)
-    scope = Scope()
-    scope.members = {member.name: Member(member, "", Role.WORKER) for member in (unit, make_unit("srv.mount"))}
-    scope.start_order = [UNIT]
+    scope = scope_with(unit)
+    scope.members["srv.mount"] = Member(make_unit("srv.mount"), "", Role.WORKER)
     scope.storage = {"srv.mount"}
-    claimed = []
-
-    async def start(name):
-        claimed.append((name, list(guards.read_claims())))
-        host.write("disk/start", "#!/bin/sh\ndocker start web")
+    pins = []
 
     async def start_service():
-        group = UnitGroup(Mock(start=start, refresh=AsyncMock(), watch=lambda *_: Mock(has_job=False)))
+        async def start(name):
+            pins.append((name, group.supervised.unrecorded_pins()))
+            host.write("disk/start", "#!/bin/sh\ndocker start web")
+
+        systemd = Mock(start=start, refresh=AsyncMock(), watch=lambda *_: Mock(has_job=False))
+        systemd.properties = host.properties
+        group = UnitGroup(systemd)
         group.follow(scope)
         await group.start((), AsyncMock())
 
     trio.run(start_service)
-    assert claimed == [("srv.mount", []), (UNIT, [UNIT])]
+    assert pins == [("srv.mount", []), (UNIT, [UNIT])]
 
 
 def test_a_guard_that_is_not_loaded_forbids_the_start_and_is_loaded_later(host):
     host.program("systemctl", "exit 1")
     with pytest.raises(OSError, match="cannot guard"):
-        host.manage(unit_of("docker start web"))
+        host.own_web()
     host.program("systemctl")
-    host.manage(unit_of("docker start web"))
+    host.own_web()
     assert host.calls("systemctl") == ["daemon-reload"] * 2
 
 
-def test_a_claim_outlasts_its_file_and_an_edit_until_nothing_runs(host):
-    script = host.write("disk/start", "#!/bin/sh\ndocker start web")
-    host.manage(unit_of(str(script)))
-    script.unlink()
-    host.manage(unit_of(str(script)))
-    ServiceFiles("app").environment.touch()
-    host.manage(unit_of("server"))
-    ServiceFiles("app").environment.unlink()
-    host.container("web")
-    assert trio.run(host.manage(unit_of("server")).observe).is_present
-    host.container("web", running=False)
-    host.manage(unit_of("server"))
-    assert not guards.read_claims()
-
-
-def unnamed_container(host, name, old="", new=""):
-    config = host.container(name)
-    text = config.read_text().replace('"Labels":{}', '"Env":["A=1"],"Cmd":["serve"],"Image":"app:1"')
-    config.write_text(text.replace(old, new) + "\n")
-    text = '{"Binds":null,"PortBindings":{"80/tcp":[{"HostIp":"","HostPort":"81"}]},"RestartPolicy":{"Name":"always"}}'
-    config.with_name("hostconfig.json").write_text(text.replace(old, new) + "\n")
-    return config
-
-
-@pytest.mark.parametrize("words", ["-e A=1 app:1 serve", "--env-file /site app:1", "-e A=$X app:1", "$IMAGE"])
-def test_an_unnamed_container_is_unknown_and_is_left_alone(host, words):
-    supervised = host.manage(unit_of(f"docker run -d --restart always {words}"))
-    unnamed_container(host, "calm_bohr")
-    assert trio.run(supervised.observe).is_absent, "the stop of a stray unit would fail"
-    seen = supervised.suspicion()
-    assert seen.activity is Activity.UNKNOWN
-    assert "docker rm -f calm_bohr" in seen.evidence
-    ServiceFiles("app").environment.touch()
-    trio.run(supervised.stop, UNIT, 0)
-    assert not supervised.kill_soon()
-    assert not (host.root / "docker.log").exists()
-    assert not host.skipped_by_docker()
+def test_an_unnamed_container_that_the_unit_has_left_prevents_its_next_start(host):
+    host.start = START
+    host.run("calm_bohr", MEANWHILE)
+    host.run("other_bohr", EARLIER)
+    supervised = host.manage(unit_of("docker run -d --restart always -e PASSWORD=secret app"))
+    assert report_of(supervised).payloads == (UnitPayload(UNIT, "docker:calm_bohr"),)
     assert trio.run(supervised.observe).is_absent, "a failed stop would reset the host"
-    assert supervised.may_return(UNIT)
+    with pytest.raises(OSError, match="calm_bohr"):
+        supervised.begin_start([UNIT])
 
 
-def test_only_a_running_lookalike_prevents_a_start(host):
-    unit = unit_of("docker run -d --restart always app:1 serve")
-    host.manage(unit)
-    scope = Scope()
-    scope.members[UNIT] = Member(unit, "", Role.WORKER)
-    scope.start_order = [UNIT]
-    systemd = Mock(start=AsyncMock(), refresh=AsyncMock(), watch=lambda *_: Mock(has_job=False, is_down=True))
-
-    async def start_service():
-        group = UnitGroup(systemd)
-        group.follow(scope)
-        await group.start((), AsyncMock())
-
-    unnamed_container(host, "other-calm_bohr")
-    unnamed_container(host, "other_image", "app:1", "app:12")
-    unnamed_container(host, "other_command", '"serve"', '"serve","more"')
-    unnamed_container(host, "other_policy", "always", "no")
-    unnamed_container(host, "other_state", '"Running":true', '"Running":false')
-    trio.run(start_service)
-    unnamed_container(host, "calm_bohr")
-    with pytest.raises(OSError, match="docker rm -f calm_bohr"):
-        trio.run(start_service)
-    systemd.start.assert_awaited_once()
-
-
-@pytest.mark.parametrize("program", ["docker", "podman"])
-def test_claims_are_private_and_quote_no_password(host, program):
-    host_files.CLAIMS.mkdir(parents=True)
-    host_files.CLAIMS.chmod(0o755)
-    host.manage(unit_of(f"{program} run --restart always -e PASSWORD=secret app serve secret"))
-    assert "secret" not in (host_files.CLAIMS / UNIT).read_text()
-    assert not host_files.CLAIMS.stat().st_mode & 0o077
-
-
-@pytest.mark.parametrize("running", ["true", "false"])
-def test_an_unnamed_container_may_return_after_an_edit_until_it_is_removed(host, running):
-    config = unnamed_container(host, "calm_bohr", '"Running":true', f'"Running":{running}')
-    host.manage(unit_of("docker run --restart always app:1"))
-    supervised = host.manage(unit_of("docker start web"))
-    assert "docker rm -f calm_bohr" in warnings_of(supervised)
-    assert supervised.may_return(UNIT)
-    assert supervised.suspicion().is_absent == (running == "false")
-    config.unlink()
-    trio.run(supervised.guard)
-    unnamed_container(host, "later_bystander")
-    assert trio.run(supervised.observe) == CLEAR
-    assert not supervised.may_return(UNIT)
-
-
-@pytest.mark.parametrize(("operands", "activity"), [('"app"', Activity.UNKNOWN), ('"app","more"', Activity.ABSENT)])
-def test_an_unnamed_podman_container_is_suspected_by_its_command_line(host, operands, activity):
-    engines._create_command.cache_clear()
-    supervised = host.manage(unit_of("podman run --restart=always app"))
-    container = {"Id": "a1b2c3", "Names": ["calm_bohr"], "Labels": None, "Pid": os.getpid(), "State": "running"}
-    answers = f"""case $* in
-        *=json) echo '{json.dumps([container])}' ;;
-        ps*) echo 'a1b2c3 "Name":"/calm_bohr" null' ;;
-        *inspect*) echo '["/usr/bin/podman","run","--restart=always",{operands}]' ;;
-    esac"""
-    host.program("podman", answers)
-    host.program("systemctl", "echo ExecStart=podman start --all --filter restart-policy=always")
-    trio.run(supervised.observe)
-    assert supervised.suspicion().activity is activity
-    assert host.start_unit("podman-restart.service") == 0
-    assert "start a1b2c3" in host.calls("podman")
-
-
-def test_an_idle_runner_reads_only_what_has_changed(host, monkeypatch):
-    script = host.write("disk/start", "#!/bin/sh\ndocker start web")
-    unit = unit_of(str(script))
-    host.manage(unit)
-    monkeypatch.setattr(commands, "SETTLE_S", 3600)
-    assert not analyse(unit).holds_for(unit)
+def test_an_idle_runner_asks_compose_only_after_a_change(host, monkeypatch):
     monkeypatch.setattr(commands, "SETTLE_S", 0)
-    assert guards.read_claims() is guards.read_claims()
-    before = {UNIT: analyse(unit)}
-    assert watch._claim({UNIT: unit}, {UNIT: UNIT}, before) == (before, True)
-    assert not before[UNIT].holds_for(unit_of("docker start other"))
-    script.write_text("#!/bin/sh\ndocker start other")
-    watch._claim({UNIT: unit}, {UNIT: UNIT}, before)
-    assert "other" in (host_files.CLAIMS / UNIT).read_text()
+    supervised = host.manage(unit_of("docker-compose up", **host.compose("name: shop\n" + SHOP)))
+    look(supervised)
+    trio.run(supervised.guard)
+    assert host.calls("docker-compose") == ["config"]
+    host.write("shop/.env", "COMPOSE_PROJECT_NAME=store # a comment")
+    trio.run(supervised.stop, UNIT, 0)
+    assert host.calls("docker-compose") == ["config"]
+    look(supervised)
+    assert host.calls("docker-compose") == ["config"] * 2
 
 
 def test_a_stop_is_not_verified_while_docker_starts(host):
     host.container("web", running=False)
-    supervised = host.manage(unit_of("docker start web"))
+    supervised = host.own_web()
     host.program("systemctl", "echo activating")
     assert trio.run(supervised.observe).is_absent
     ServiceFiles("app").environment.touch()
     assert trio.run(supervised.observe).is_present
 
 
-def test_a_claim_is_trusted_only_once_it_has_matched(host):
-    supervised = host.manage(unit_of("docker start web"))
-    assert not warnings_of(supervised)
-    assert "is not on this host" in warnings_of(supervised)
-    assert not supervised.sees_all_of(UNIT)
-    host.container("web")
-    assert not warnings_of(supervised)
-    assert supervised.sees_all_of(UNIT)
-    supervised = host.manage(unit_of("sh -c 'docker start web; attach-disk'"))
-    assert trio.run(supervised.observe).is_present
-    assert not supervised.sees_all_of(UNIT)
+def test_a_failed_stop_command_matters_if_the_unit_does_more(host):
+    unit = unit_of("sh -c 'docker start web; attach-disk'")
+    assert not host.manage(unit, stored=confirmed("docker:web")).sees_all_of(UNIT)
 
 
 def test_a_container_that_another_service_runs_here_is_no_copy(host):
     host.container("web")
-    supervised = host.manage(unit_of("docker start web"))
-    host.manage(unit_of("docker start web", "other.service"), "other")
+    supervised = host.own_web()
+    host.manage(unit_of("docker start web", "other.service"), "docker:web", service="other")
     assert trio.run(supervised.observe).is_present
     ServiceFiles("other").environment.touch()
     assert trio.run(supervised.observe).is_absent
@@ -522,7 +639,7 @@ def test_a_container_that_another_service_runs_here_is_no_copy(host):
 
 
 def test_a_guest_is_killed_if_libvirt_does_not_end_it(host, capfd):
-    supervised = host.manage(unit_of("virsh start mail"))
+    supervised = host.manage(unit_of("virsh start mail"), "libvirt:mail")
     words = ["sh", "-c", "echo; read line", "guest=mail,debug-threads=on"]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
         qemu.stdout.readline()
@@ -539,14 +656,14 @@ def test_a_guest_is_killed_if_libvirt_does_not_end_it(host, capfd):
 def test_a_container_that_stops_cleanly_is_not_killed(host):
     host.program("docker", f"rm {host.container('web')}")
     host.container("web2")
-    trio.run(host.manage(unit_of("docker start web")).stop, UNIT, 60)
+    trio.run(host.own_web().stop, UNIT, 60)
     assert host.calls("docker") == ["--host=unix:///run/docker.sock stop -- web"]
 
 
 @pytest.mark.parametrize("state", [State.STOPPING, State.STOPPED])
-def test_a_lookalike_is_reported_from_the_moment_that_the_service_has_stopped(host, state):
-    supervised = host.manage(unit_of("docker run -d --restart always app:1"))
-    unnamed_container(host, "calm_bohr")
+def test_a_proposed_container_is_reported_from_the_moment_that_the_service_has_stopped(host, state):
+    host.run("web", EARLIER)
+    supervised = host.manage(unit_of("docker start web"))
     workload = SystemdWorkload("app", Definition(Resources()), Mock(scheduler=Scheduler(None, print)), None)
     workload._parts.units.supervised = supervised
     workload._observer.seen = trio.run(supervised.observe)

@@ -65,6 +65,7 @@ CORES = {
         "ha/test_ha_qemu.py",
         "ha/test_ha_qemu_handover.py",
     ),
+    "confirmation": Core("ha/runner/supervisors/confirmation.py", "ha/test_ha_confirmation.py"),
     "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py", "ha/test_ha_engines.py"),
     "copy": Core(
         "ha/runner/guests/qemu/diskless.py ha/runner/guests/qemu/transfer.py",

@@ -1,6 +1,7 @@
 """Runs agents and storage tools, which may hang."""
 
 import os
+import pwd
 import signal
 import subprocess
 import time
@@ -56,6 +57,13 @@ def _wait(process: subprocess.Popen[bytes], timeout_s: float, stop: Event | None
     return process.wait(max(0, deadline - time.monotonic()))
 
 
+def _account(user: str) -> pwd.struct_passwd:
+    try:
+        return pwd.getpwnam(user)
+    except KeyError:
+        raise OperatorError(f"there is no user {user}") from None
+
+
 def run(
     words: Sequence[str],
     timeout_s: float,
@@ -63,11 +71,16 @@ def run(
     *,
     text_in: str = "",
     stop: Event | None = None,
+    directory: str | None = None,
+    user: str = "",
 ) -> Outcome:
     """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError.
 
     The program gets SIGTERM once `stop` is set.
     """
+    account = _account(user) if user else None
+    if account:
+        environment = {"HOME": account.pw_dir, **(environment or {})}
     with _capture() as output, _capture() as errors, _capture() as given:
         os.pwrite(given.fileno(), text_in.encode(), 0)
         try:
@@ -78,6 +91,10 @@ def run(
                 stderr=errors,
                 env={**_ENVIRONMENT, **(environment or {})},
                 process_group=0,
+                cwd=directory,
+                user=account.pw_uid if account else None,
+                group=account.pw_gid if account else None,
+                extra_groups=os.getgrouplist(user, account.pw_gid) if account else None,
             )
         except OSError as error:
             if lacking(error):

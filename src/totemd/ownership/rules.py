@@ -131,6 +131,17 @@ class Setup:
 
 
 @record
+class UnitPayload:
+    """A container or guest that has been seen to start with one of a service's units (OWN-42)."""
+
+    unit: str
+    name: str
+    """As in --payload."""
+    is_confirmed: bool = False
+    """False if it is only suspected. It then pins the service, and is neither stopped nor guarded."""
+
+
+@record
 class OwnerRecord:
     """The content of the shared file that says which process may run a service or lead an election.
 
@@ -180,6 +191,8 @@ class OwnerRecord:
     """The node on which such a payload may return, also after a release. No other node takes the service."""
     pinned_by: tuple[str, ...] = ()
     """The units that have such a payload there."""
+    payloads: tuple[UnitPayload, ...] = ()
+    """Release 0.5.0 drops these when it writes the record. They are then confirmed again."""
     ran_with: Setup = Setup()
     """What last ran on `ran_on`. Release 0.4.0 does not record it."""
     is_unproven: bool = False
@@ -200,6 +213,7 @@ class OwnerRecord:
             blame=self.blame,
             pinned_to=self.pinned_to,
             pinned_by=self.pinned_by,
+            payloads=self.payloads,
             migration=self.migration,
         )
 

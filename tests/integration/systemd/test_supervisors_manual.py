@@ -222,11 +222,9 @@ def test_an_unnamed_container_pins_its_service_and_a_lookalike_is_left_alone(sit
 
     site.shell("ling", command)
     (lookalike,) = running_on("ling")
-    advice = f"{engine} rename {lookalike} other-{lookalike}"
-    site.wait("status names the lookalike", lambda: advice in status(), 60)
-    site.shell("ling", advice)
-    site.wait("the doubt is gone", lambda: advice not in status(), 60)
-    assert running_on("ling") == [f"other-{lookalike}"]
+    site.ctl(f"service stop {name}")
+    site.wait("status names the container that is left", lambda: running_on("hake")[0] in status(), 60)
+    assert running_on("ling") == [lookalike]
 
     for host in BOTH:
         (container,) = running_on(host)

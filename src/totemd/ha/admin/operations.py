@@ -453,6 +453,7 @@ class Admin:
             previous = view.snapshot.versions[path]
             released = OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)
             released = replace(released, ran_on=found.ran_on, ran_with=found.ran_with, migration=found.migration)
+            released = replace(released, payloads=tuple(one for one in found.payloads if one.is_confirmed))
             # OWN-24: an agent may still be running.
             return {path: replace(released, fencer=found.fencer, fencer_s=found.fencer_s)}
 

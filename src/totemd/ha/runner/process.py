@@ -454,6 +454,8 @@ class RunnerProcess:
                     f"ignoring the shared file {path}: it is empty, or users other than root can change it"
                 )
         self._stamps.observe(files)
+        for name, workload in self._workloads.items():
+            workload.note_record(self._snapshot.owners.get(name))
         self._runner.observe(self._snapshot, read_at, now)
         assert not self._prepared
         self._inventory.set_definitions(self._snapshot.definitions)
@@ -505,6 +507,7 @@ class RunnerProcess:
     def workload(self, name: str, definition: Definition) -> SystemdWorkload:
         workload = self._prepared.pop(name, None) or self._new_workload(name, definition)
         self._workloads[name] = workload
+        workload.note_record(self._snapshot.owners.get(name) if self._snapshot else None)
         self._inventory.subscribe(name, workload)
         self._surveyor.introduce(workload)
         self._tasks.start_soon(self._run_workload, workload)

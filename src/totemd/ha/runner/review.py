@@ -21,7 +21,7 @@ from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
-from totemd.ha.runner.supervisors.watch import Preview
+from totemd.ha.runner.supervisors.watch import NAMED, Preview, last_start
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.threads import in_thread
@@ -106,9 +106,10 @@ async def assess(
             active.add(unit_name)
         elif not seen.is_absent:
             objections.append(seen.evidence)
-    handed_over = Preview(())
+    handed_over = Preview(Scope(), (), {})
     try:
-        handed_over = await in_thread(Preview, members, abandon_on_cancel=True)
+        starts = {unit.name: await last_start(systemd, unit.name) for unit in members if unit.name in active}
+        handed_over = await in_thread(Preview, scope, definition.named_payloads, starts, abandon_on_cancel=True)
     except OperatorError as error:
         objections.append(f"a container or guest may be active: {error}")
     active.update(handed_over.active)
@@ -118,6 +119,9 @@ async def assess(
             objections.append(f"{vital} would stop, because the cluster would stop {unit.name}")
     warnings = {caveat.id: caveat for caveat in caveats(scope, has_watchdog=has_watchdog)}
     warnings |= {caveat.id: caveat for caveat in handed_over.warnings}
+    for unit_name in () if has_watchdog else handed_over.escaping:
+        caveat = escapes.caveat(unit_name, NAMED)
+        warnings.setdefault(caveat.id, caveat)
     obstacle, forecasts = weigh_obstacles(probed)
     warnings |= {caveat.id: caveat for caveat in forecasts}
     for unit in members:
@@ -135,12 +139,14 @@ async def assess(
     tolerated = {f"{ESCAPES}:{unit_name}" for unit_name in handed_over.through_helpers}
     refusable = (caveat for caveat in warnings.values() if caveat.id not in tolerated)
     hazards = [caveat.text for caveat in refusable if caveat.kind in unsafe]
-    managed = (replace(unit, may_return=unit.name in handed_over.returning) for unit in scope.managed)
+    managed = map(handed_over.describe, scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
     with suppress(OperatorError):
         shared_disks = await in_thread(drivers.identities, scope.members, abandon_on_cancel=True)
     return Assessment(
+        payloads=tuple(handed_over.stopped),
+        barring_payloads=tuple(handed_over.barring),
         shared_disks=shared_disks,
         mounted_disks=tuple(unit.source for unit in members if unit.is_disk),
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), obstacle),

@@ -53,7 +53,7 @@ class UnitGroup:
         self.patience = Patience()
         self._woken = trio.Event()
         self.payloads = Payloads(systemd, self.wake)
-        self.supervised = Supervised(self._is_up, self.wake)
+        self.supervised = Supervised(systemd, self._is_up, self.wake)
 
     def _is_up(self, name: str) -> bool:
         return name in self.states and self.states[name].is_up
@@ -112,7 +112,7 @@ class UnitGroup:
                 continue
             await self._guard_payloads(name)
             brought = self.states.keys() & self.scope.reach([name], lambda unit: unit.pulls)
-            await self.supervised.refuse_second_copy(other for other in brought if self.states[other].is_down)
+            self.supervised.begin_start(other for other in brought if self.states[other].is_down)
             await before_next()
             if name not in self.states:
                 continue
@@ -120,6 +120,7 @@ class UnitGroup:
             with suppress(Silent if name in self.scope.listed else OSError):
                 await self._systemd.start(name)
             await self._wait_until(lambda: not self._has_job(self._watched()))
+            await self.supervised.end_start()
             if name in self.scope.listed and self.states[name].job_failure:
                 return
         await before_next()
@@ -134,10 +135,11 @@ class UnitGroup:
             if name not in self.states or not self.states[name].is_down:
                 continue
             await self.supervised.guard()
-            await self.supervised.refuse_second_copy([name])
+            self.supervised.begin_start([name])
             await before_next()
             await self._systemd.start(name, _AT_ONCE)
             await self._wait_for_job(name)
+            await self.supervised.end_start()
             if name in self.states and self.states[name].job_failure:
                 raise OSError(await self.describe_failure(name))
         await before_next()
@@ -149,7 +151,7 @@ class UnitGroup:
         return any(self.states[name].has_job for name in names if name in self.states)
 
     async def _guard_payloads(self, name: str) -> None:
-        """Claim what a unit's start will hand to other supervisors, which remember it from their first moment."""
+        """Read what a unit's start will hand to other supervisors, which remember it from their first moment."""
         await self.supervised.guard()
         brought = self.scope.reach([name], lambda unit: unit.pulls)
         readers = set(filter(self.supervised.lacks_files, brought))
@@ -228,7 +230,7 @@ class UnitGroup:
         """Yield the members, with what has been learned about their payloads."""
         for unit in self.scope.managed:
             has_escaped = unit.escapes or unit.name in self.escaped
-            yield replace(unit, escapes=has_escaped, may_return=self.supervised.may_return(unit.name))
+            yield self.supervised.describe(replace(unit, escapes=has_escaped))
 
     def supervision_warnings(self) -> list[Condition]:
         """Return the warnings about payloads that a node could run without noticing."""
@@ -336,7 +338,8 @@ class UnitGroup:
     def needing_stop_command(self) -> list[str]:
         """Return the units that a kill may not end."""
         units = (member.unit for member in self.scope.members.values())
-        return [unit.name for unit in units if unit.needs_stop_command or unit.handover]
+        named = self.supervised.named_units
+        return [unit.name for unit in units if unit.needs_stop_command or unit.handover or unit.name in named]
 
     async def is_reduced_to(self, kept: Collection[str]) -> bool:
         """Return whether these units are as a running service needs them, and all others are gone."""

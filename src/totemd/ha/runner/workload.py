@@ -29,6 +29,7 @@ from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.ownership.migration import Transfer
+from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -64,6 +65,7 @@ class SystemdWorkload:
         """Cancelled to begin the phase of the present state anew."""
 
         parts = Parts(name, self.resources, host, leftover)
+        parts.units.supervised.name(definition.named_payloads)
         observer = Observer(self, parts, self._results_changed)
         self._parts = parts
         self._observer = observer
@@ -132,6 +134,7 @@ class SystemdWorkload:
         if definition.revision != self.revision:
             self._host.inventory.forget(())
         self.definition = definition
+        self._parts.units.supervised.name(definition.named_payloads)
         self._observer.show()
         self._refresh()
         self.wake()
@@ -227,6 +230,15 @@ class SystemdWorkload:
     def note_standby(self, conditions: Iterable[Condition]) -> None:
         """Take the survey's conditions that are in force while the service runs on another node."""
         self._overseer.note_standby(conditions)
+
+    def note_record(self, record: OwnerRecord | None) -> None:
+        """Take the owner record, as the shared files have it."""
+        if record is None:
+            return
+        pinned_by = record.pinned_by if record.pinned_to == self._host.nodeid else ()
+        if self._parts.units.supervised.recall(record.payloads, pinned_by):
+            self._observer.reconsider()
+            self.wake()
 
     # The interface `Subscriber`
 

@@ -15,6 +15,7 @@ from totemd.ownership.rules import (
     MANUAL,
     OwnerRecord,
     Terms,
+    UnitPayload,
 )
 from totemd.ownership.states import FOREIGN, PUBLISHED, State
 from totemd.record import replace
@@ -100,7 +101,9 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
     returning = returning_units(context.definition, context.workload.units)
     if not is_running and last.pinned_to == me.nodeid:
         # The files that tell of the payload may be on a disk that is not mounted now.
-        returning = tuple(dict.fromkeys((*last.pinned_by, *returning)))
+        lifted = {unit.name for unit in context.workload.units if unit.lifts_pin}
+        kept = [name for name in last.pinned_by if name not in lifted]
+        returning = tuple(dict.fromkeys((*kept, *returning)))
     return replace(
         last.followed_by(me, terms, reason[:REASON_LENGTH_MAX]),
         state=state.value,
@@ -112,6 +115,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         may_return=risks.may_return,
         pinned_to=me.nodeid if returning else 0,
         pinned_by=returning,
+        payloads=_payloads(context, last),
         unfenced_disk=risks.unfenced_disk,
         power_fenced=risks.needs_power_off and not context.ownership.may_overlap,
         ran_on=me.nodeid if is_running else last.ran_on,
@@ -119,6 +123,14 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         migration=context.migration,
         is_unproven=state is State.BLOCKED and not blame.is_proven(context),
     )
+
+
+def _payloads(context: Context, last: OwnerRecord) -> tuple[UnitPayload, ...]:
+    """Return the confirmed and suspected payloads. Only a node that runs the service can tell that one is gone."""
+    seen = tuple(payload for unit in context.workload.units for payload in unit.payloads)
+    if context.state is State.RUNNING:
+        return seen
+    return tuple(dict.fromkeys((*last.payloads, *seen)))
 
 
 def is_write_late(context: Context) -> bool:

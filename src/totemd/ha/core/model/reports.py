@@ -8,6 +8,7 @@ from totemd.ha.core.model.observation import UNEXAMINED, Ability, Activity
 from totemd.ha.core.model.templates import payload_of
 from totemd.ha.core.model.warning_kinds import kind_of
 from totemd.ids import NodeId
+from totemd.ownership.rules import UnitPayload
 from totemd.record import record
 from totemd.releases import PREVIOUS, Release, release_of
 
@@ -56,6 +57,10 @@ class ManagedUnit:
     """Whether, apart from that, only its stop command may end what it has set up."""
     may_return: bool = False
     """Whether another supervisor is known to start its payload at a boot, and no guard can prevent that."""
+    lifts_pin: bool = False
+    """Whether `may_return` was set only for a start, and that has left nothing unguarded (OWN-42)."""
+    payloads: tuple[UnitPayload, ...] = ()
+    """What the owner record should say about it."""
 
     @property
     def is_stateful(self) -> bool:

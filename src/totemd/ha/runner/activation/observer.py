@@ -15,6 +15,7 @@ from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.sources.source import Exposed, Source, Watched
+from totemd.ha.runner.supervisors.watch import NAMED
 from totemd.ha.runner.watches.drbd_watch import DrbdWatch
 from totemd.ha.runner.watches.mount_watch import MountWatch
 from totemd.ha.runner.watches.payloads import PROBE_VALID_S
@@ -85,6 +86,9 @@ class Observer:
             )
         )
 
+    def reconsider(self) -> None:
+        self._board.reconsider()
+
     def refresh(self, others: Sequence[Condition], error: str = "") -> None:
         """Read the parts that follow events. `error` says why the last look has failed."""
         self._of_events = Observation(conditions=(*self._bars(), *self._warnings(), *others))
@@ -150,6 +154,7 @@ class Observer:
         has_watchdog = bool(self._service.definition.terms.watchdog_s)
         if not has_watchdog:
             yield from (escapes.caveat(name, escapes.OBSERVED) for name in units.escaped)
+            yield from (escapes.caveat(name, NAMED) for name in units.supervised.named_units)
         yield from review.caveats(units.scope, has_watchdog=has_watchdog)
         yield from units.supervision_warnings()
         yield from self._parts.addresses.warnings

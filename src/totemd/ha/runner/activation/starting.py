@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from totemd.ha.core.placing.risks import accepts_second_copy
 from totemd.ha.host_files import update
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
@@ -108,12 +109,23 @@ class Starter:
             self.add_addresses()
         # A guest's memory would end with this host, and only a guest that has resumed can be saved.
         if observer.guests.transfer.has_receiver and await parts.systemd.is_shutting_down():
-            await parts.units.start_despite_shutdown(observer.watch_mounts)
+            await parts.units.start_despite_shutdown(self._before_unit)
         else:
-            await parts.units.start(self._stopper.kept, observer.watch_mounts)
+            await parts.units.start(self._stopper.kept, self._before_unit)
         observer.guests.note_started()
         with SHORTAGES.tolerated():
             parts.presence.record()
+
+    async def _before_unit(self) -> None:
+        await self._observer.watch_mounts()
+        # OWN-42: after a power cut, this host might start a container that has no guard yet.
+        while self._awaits_pin():
+            await self._service.enter(State.STARTING, "it is being pinned to this node until its payload is confirmed")
+            await self._parts.units.wait(RECHECK_S)
+
+    def _awaits_pin(self) -> bool:
+        units = self._parts.units.supervised.unrecorded_pins()
+        return not all(accepts_second_copy(self._service.definition, unit) for unit in units)
 
     @contextmanager
     def _before_deadline(self) -> Iterator[None]:

@@ -67,9 +67,15 @@ class Board:
         if service == self._service or self._is_closed:
             return
         self._service = service
+        self.reconsider()
+
+    def reconsider(self) -> None:
+        """Ask the sources again whether the service concerns them."""
+        if self._service is None or self._is_closed:
+            return
         self._is_showing = True
         for job in self._jobs:
-            if job.code.concerns(service):
+            if job.code.concerns(self._service):
                 job.admit(self)
             else:
                 job.dismiss(self)

@@ -6,6 +6,7 @@ import shlex
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import groupby
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,11 +22,7 @@ _PREFIXES: Final = ("exec", "env", "export", "sudo", "nohup", "command", "if", "
 _ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _VARIABLE: Final = re.compile(r"\$(\w+)|\$\{(\w+)\}")
 _OWN_DIRECTORY: Final = re.compile(r'\$\(dirname "?\$0"?\)')
-_SUBSTITUTION: Final = re.compile(r"\$\([^()]*\)|`[^`]*`")
 _REDIRECTION: Final = re.compile(r"(?<=\s)[\d&]?>>?&? ?[\w./-]+")
-_BRANCHES: Final = re.compile(r"\b(esac|fi|function|test)\b|\w ?\(\)|\[ ")
-_OBSCURE: Final = re.compile(r'\bcase (?!"?\$\{?1)\S+ in\b|<<')
-"""A choice by something other than the first argument, or a document whose lines only look like commands."""
 
 
 class Command(NamedTuple):
@@ -34,8 +31,6 @@ class Command(NamedTuple):
     words: Sequence[str]
     directory: str
     environment: dict[str, str]
-    is_certain: bool = True
-    """False if the unit may never reach this command, because its script serves other units too."""
 
     @property
     def program(self) -> str:
@@ -134,9 +129,7 @@ def _interpret(text: str, arguments: Sequence[str], shell: Command, files: Files
         own_directory = os.path.dirname(shell.path(arguments[0]))
         text = _OWN_DIRECTORY.sub(lambda _: own_directory, text)
     positional = {str(number): word for number, word in enumerate(arguments)}
-    selects_by_argument = set(arguments[1:]) - {"start", "up"} and _BRANCHES.search(text)
-    is_certain = shell.is_certain and not (selects_by_argument or _OBSCURE.search(text))
-    shell = shell._replace(environment=shell.environment | positional, is_certain=is_certain)
+    shell = shell._replace(environment=shell.environment | positional)
     for words in _split(text):
         command = _simplify(shell._replace(words=words))
         if not command.words:
@@ -151,24 +144,16 @@ def _interpret(text: str, arguments: Sequence[str], shell: Command, files: Files
 
 
 def _split(text: str) -> Iterator[list[str]]:
-    """Yield the words of each simple command."""
+    """Yield the words of each simple command. A line with a subshell, a substitution or an open quote is skipped."""
     for line in text.replace("\\\n", " ").splitlines():
-        if line.lstrip().startswith("#"):
-            continue
-        for inner in _SUBSTITUTION.findall(line):
-            yield from _split(inner.strip("$()`"))
-        plain = _REDIRECTION.sub("", _SUBSTITUTION.sub("$?", line))
-        lexer = shlex.shlex(plain, posix=True, punctuation_chars=";&|()")
+        lexer = shlex.shlex(_REDIRECTION.sub("", line), posix=True, punctuation_chars=";&|()`")
         lexer.whitespace_split = True
-        words: list[str] = []
         try:
-            for word in lexer:
-                if re.fullmatch(r"[;&|()]+", word):
-                    yield words
-                    words = []
-                else:
-                    words.append(word)
+            words = list(lexer)
         except ValueError:
-            # The quotation goes on in the next line.
-            words.append("$?")
-        yield words
+            continue
+        if any(re.fullmatch(r"[;&|]*[()`][;&|()`]*", word) for word in words):
+            continue
+        for is_separator, command in groupby(words, lambda word: bool(re.fullmatch(r"[;&|]+", word))):
+            if not is_separator:
+                yield list(command)

@@ -4,11 +4,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.supervisors import engines, guards
-from totemd.ha.runner.supervisors.claims import (
-    Claim,
-    Supervisor,
-    any_unnamed,
-)
+from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
 
 
@@ -18,10 +14,6 @@ def covered(claims: Iterable[Claim], guest: Guest) -> bool:
 
 def list_covered(claims: Collection[Claim]) -> list[Guest]:
     return engines.find(claims).guests
-
-
-def unnamed_of(claims: Iterable[Claim]) -> set[Claim]:
-    return {any_unnamed(claim.supervisor) for claim in claims if claim.is_mark}
 
 
 def has_started(service: str) -> bool:
@@ -37,8 +29,6 @@ class Listing:
         """Each with the last unit in the order of stopping that claims it."""
         self.shared: set[str] = set()
         """The units with a guest that another service claims too."""
-        self.unnamed: dict[str, list[Guest]] = {}
-        """By unit, the containers that it may have left. They may be somebody else's, and are never stopped."""
         self.silent: set[Supervisor] = set()
         self.is_incomplete = False
         """Whether a running container may be the service's, although none is known."""
@@ -51,16 +41,14 @@ class Listing:
         service = guards.service_of(holders[next(iter(own))])
         self.is_started = has_started(service)
         all_own = {claim for claims in own.values() for claim in claims}
-        found = engines.find(all_own | unnamed_of(all_own))
+        found = engines.find(all_own)
         self.silent = found.silent
         self.is_incomplete = bool(found.unidentified)
         for guest in found.guests:
             unit = next((unit for unit in reversed(own) if covered(own[unit], guest)), "")
-            claimants = {guards.service_of(holder) for holder, claims in installed.items() if covered(claims, guest)}
-            if not claimants:
-                self._add_unnamed(guest, own)
             if not unit:
                 continue
+            claimants = {guards.service_of(holder) for holder, claims in installed.items() if covered(claims, guest)}
             rivals = claimants - {service, ""}
             if rivals:
                 self.shared.add(unit)
@@ -68,11 +56,6 @@ class Listing:
                 self.guests[guest] = unit
         if self.is_started and not self.active() and any(guest.may_resume for guest in self.guests):
             self.may_resume = engines.is_docker_starting()
-
-    def _add_unnamed(self, guest: Guest, own: Mapping[str, Collection[Claim]]) -> None:
-        for unit, claims in own.items():
-            if covered(unnamed_of(claims), guest):
-                self.unnamed.setdefault(unit, []).append(guest)
 
     def active(self) -> dict[Guest, str]:
         return {guest: unit for guest, unit in self.guests.items() if guest.is_active}
