@@ -54,7 +54,11 @@ def test_work_in_tmux_gets_a_warning_and_is_left_alone_while_a_route_gets_none()
         assert workers("hake") == before
         assert warned() == {"window", "typed"}
 
+        def is_unhealthy():
+            return "typed.service" in site.shell("tope", "totemctl health", check=False)
+
+        site.wait("health shows the warning", is_unhealthy, 30)
         site.shell("hake", "totemctl service acknowledge typed outside-work:typed.service")
+        site.wait("health accepts it", lambda: not is_unhealthy(), 30)
         site.shell("hake", f"kill {' '.join(before)}")
-        site.wait("health is clear", lambda: "runs outside" not in site.shell("tope", "totemctl health", check=False))
-        site.wait("the warning has ended with the process", lambda: "window" not in warned())
+        site.wait("the warning has ended with the process", lambda: "window" not in warned(), 30)
