@@ -26,7 +26,8 @@ from totemd.ha.service_file.writing import export
 from totemd.ha.settings import BLANK, DEFAULTS, settings_of, with_values
 from totemd.ha.status import View
 from totemd.ownership.migration import Manner
-from totemd.ownership.rules import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord
+from totemd.ownership.rules import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord, UnitPayload
+from totemd.record import replace
 from totemd.releases import ClusterVersion, ProgramVersion
 from totemd.written import decode_text
 
@@ -336,6 +337,18 @@ def test_a_payload_belongs_to_one_service_and_passes_only_from_a_stopped_one(fir
     # A definition that was written by hand is not obeyed.
     cluster.define("worker", payloads=(first,))
     assert list(cluster.view().snapshot.invalid) == [f"{DEFINITIONS}/worker"]
+
+
+def test_a_confirmed_payload_is_shown_and_is_named_by_another_service_only_by_force():
+    cluster = Cluster("0.6.0")
+    cluster.define("db", on=1)
+    seen = UnitPayload("db.service", "compose:a/db", is_confirmed=True), UnitPayload("db.service", "docker:suspect")
+    cluster.documents[f"{OWNERS}/db"] = replace(cluster.documents[f"{OWNERS}/db"], payloads=seen)
+    assert cluster.view().service("db").confirmed_payloads == ("compose:a/db",)
+    cluster.refuses(WEB + 'payload = "compose:a"', "compose:a/db .* service db.*--force")
+    assert cluster.apply(WEB + 'payload = "docker:suspect"') == {"web": "start"}
+    assert cluster.apply(DB + 'payload = "compose:a"') == {"db": "none"}
+    assert cluster.view().service("db").confirmed_payloads == ()
 
 
 def test_services_can_divide_a_compose_project():

@@ -183,6 +183,8 @@ class ServiceStatus:
     failing_disks: tuple[NodeId, ...] = ()
     """If `lack` is "replicas" only because the disks of some fail, their nodes."""
     timers: tuple[TimerStatus, ...] = ()
+    confirmed_payloads: tuple[str, ...] = ()
+    """The containers and guests that were seen to start with the units. `definition` has the named ones."""
 
 
 @record
@@ -385,7 +387,16 @@ class View(Cluster):
             migration=migration if migration.source else None,
             failing_disks=self._failing_disks(name) if obstacle.lack == "replicas" else (),
             timers=tuple(self._timers(name, nodeid or self.ring.nodeid)),
+            confirmed_payloads=self.confirmed_payloads(name),
         )
+
+    def confirmed_payloads(self, name: str) -> tuple[str, ...]:
+        """Return the payloads that a service's owners have confirmed, as printable KIND:NAME. Names override them."""
+        stored = self.snapshot.owners.get(name)
+        definition = self.snapshot.definitions.get(name)
+        if stored is None or (definition and definition.payloads):
+            return ()
+        return tuple(sorted({printable(payload.name) for payload in stored.payloads if payload.is_confirmed}))
 
     def _timers(self, name: str, nodeid: NodeId) -> Iterator[TimerStatus]:
         """Yield the timers that a service has on a node."""

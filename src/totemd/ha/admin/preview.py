@@ -1,21 +1,25 @@
 """Concludes from the nodes' answers what a definition would do, and whether to refuse it. No IO."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
+from totemd.documents import InvalidDocument
 from totemd.errors import printable
 from totemd.files.reserved import AGENTS
 from totemd.ha.admin.order import holdup
-from totemd.ha.admin.settings import same_parts
+from totemd.ha.admin.settings import payloads_beyond, same_parts
 from totemd.ha.core.local.check_times import detection_s, short_startup_s
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.risks import risks_on
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.forecast.takeover import ESCAPING, RETURNING, UNFENCED_CAUSE
+from totemd.ha.settings import BLANK
 from totemd.ha.status import (
     NodeFitness,
     ServiceWarning,
@@ -92,6 +96,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
             stays = node.allowed and same_parts(old, new)
             nodes[index] = _undisturbed(node) if stays else _with_present_parts(view, name, old, node)
     refusals = list(_refusals(view, nodes, answers))
+    refusals += _confirmed_for_others(view, name, payloads_beyond(new, old or BLANK))
     units = (*new.resources.units, *(unit.name for node in nodes for unit in node.units))
     if len(nodes) == 2 and not view.ring.witness and resources_of(units):
         refusals.append("DRBD would freeze whenever one of the two nodes fails: add a witness first")
@@ -118,6 +123,18 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
     return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover, failed_check)
 
 
+def _confirmed_for_others(view: View, name: str, named: Sequence[PayloadName]) -> Iterator[str]:
+    if not named:
+        return
+    for other, definition in view.snapshot.definitions.items():
+        if other == name or not definition.started:
+            continue
+        for text in view.confirmed_payloads(other):
+            with suppress(InvalidDocument):
+                if any(map(PayloadName.parse(text).overlaps, named)):
+                    yield f"{text} starts with service {other}, so both would run it"
+
+
 def _undisturbed(node: NodePreview) -> NodePreview:
     return replace(node, stops=(), stopped_payloads=(), barring_payloads=())
 
@@ -127,7 +144,7 @@ def _with_present_parts(view: View, name: str, old: Definition, owner: NodePrevi
     service = view.service(name)
     current = [unit.name for node in service.nodes if node.nodeid == owner.nodeid for unit in node.units]
     stops = dict.fromkeys((*(current or old.resources.units), *owner.stops))
-    payloads = dict.fromkeys((*old.payloads, *owner.stopped_payloads))
+    payloads = dict.fromkeys((*old.payloads, *service.confirmed_payloads, *owner.stopped_payloads))
     return replace(owner, stops=tuple(stops), stopped_payloads=tuple(payloads))
 
 
