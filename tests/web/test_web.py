@@ -345,7 +345,8 @@ def test_each_remedy_with_an_operation_has_an_action():
 
 
 @pytest.mark.parametrize(
-    "name", ["api", "backup", "ha-services", "maintenance", "nodes", "service", "testing", "tokens"]
+    "name",
+    ["api", "backup", "docker-and-libvirt", "ha-services", "maintenance", "nodes", "service", "testing", "tokens"],
 )
 def test_a_renamed_page_of_the_manual_opens_under_its_former_name(name):
     template, _ = trio.run(manual.manual, {"page": name})

@@ -22,6 +22,7 @@ _LINK: Final = re.compile(r"(?:([\w-]+)\.md)?(#[\w-]+)?")
 _RENAMED: Final = {
     "api": "python-api",
     "backup": "file-backup",
+    "docker-and-libvirt": "containers",
     "ha-services": "services",
     "maintenance": "upgrade",
     "nodes": "change-node",

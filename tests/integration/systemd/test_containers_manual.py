@@ -1,4 +1,4 @@
-"""docs/containers.md, typed as printed on three booted hosts with Debian's systemd-nspawn and podman; then faults."""
+"""totemd's units in docs/containers.md, typed on booted hosts with systemd-nspawn and podman; then faults."""
 
 import re
 from contextlib import ExitStack
@@ -78,7 +78,7 @@ def typed(request):
     with ExitStack() as stack:
         cluster = Containers(stack)
         pages = []
-        for step in steps(ROOT / "docs/containers.md"):
+        for step in steps(ROOT / "docs/containers.md", "With totemd's units"):
             # The hosts have no mirror, and already have the packages.
             outputs = cluster.type([replace(step, command=step.command.replace("apt install", "dpkg --status"))])
             pages += re.findall(r"hello from (\w+)", "".join(outputs))

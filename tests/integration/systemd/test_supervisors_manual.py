@@ -1,5 +1,6 @@
-"""docs/docker-and-libvirt.md, typed on booted hosts with Debian's docker, podman and libvirt; then faults."""
+"""The user's units in docs/containers.md, typed on booted hosts with docker, podman and libvirt; then faults."""
 
+import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -17,6 +18,7 @@ from totemd_lab.requirements import require
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 
+PAGE = ROOT / "docs/containers.md"
 BOTH = ("hake", "ling")
 SERVICES = {
     "shop": r"^\S+ \S+ /bin/httpd -f -p 8080 ",
@@ -109,7 +111,7 @@ def typed(request):
     require(request.node)
     with ExitStack() as stack:
         site = Site(stack)
-        for step in steps(ROOT / "docs/docker-and-libvirt.md"):
+        for step in steps(PAGE, "With a unit of your own"):
             site.type([replace(step, command=step.command.replace("apt install", "dpkg --status"))])
         # The guests ignore a request to shut down.
         site.ctl("service set mail --stop-limit 3")
@@ -230,6 +232,21 @@ def test_an_unnamed_container_pins_its_service_and_a_lookalike_is_left_alone(sit
         (container,) = running_on(host)
         site.shell(host, f"{engine} rm -f {container}")
     site.ctl(f"service remove {name}")
+
+
+def test_a_payload_is_named_without_a_restart_and_its_stop_is_announced(site):
+    site.gather("hake", SERVICES)
+    site.wait("it is confirmed", lambda: "compose:shop/web (confirmed)" in site.ctl("service status shop", check=False))
+    before = site.judge.now("shop")
+    site.type(steps(PAGE, "What belongs to a service"))
+    assert site.judge.now("shop") == before
+
+    site.shell("ling", "docker run -d --init --restart always --name extra localhost/app /bin/sleep 74")
+    changed = json.loads(site.ctl("service set shop --payload compose:shop --payload docker:extra --json"))
+    assert [node["stopped_payloads"] for node in changed["preview"]["nodes"]] == [[], ["docker:extra"], []]
+    site.wait("it is stopped", lambda: "extra" not in site.shell("ling", "docker ps"), 60)
+    site.wait("the history names it", lambda: "stops the docker container extra" in site.ctl("history"))
+    assert site.judge.now("shop") == before
 
 
 def test_the_guards_end_with_the_last_service(site):
