@@ -71,7 +71,8 @@ PODMAN = Engine(
     # The package enables it for default.target, which the hosts do not boot.
     enable="systemctl add-wants multi-user.target podman-restart.service",
     teardown=f"{_AS_UNIT} podman rm --all --force; systemctl disable --now podman-restart",
-    create=f"podman {CREATE} --name {{name}} {IMAGE} {{command}}",
+    # Without an init it would ignore SIGTERM, and hold up each poweroff.
+    create=f"podman {CREATE} --init --name {{name}} {IMAGE} {{command}}",
     start="podman start",
     # A backup to a slow reader holds the lock of its container.
     stall=f"systemd-run --collect --unit=backup sh -c 'podman export {OTHER} | (head -c 1 >/run/backup; sleep 600)'\n"
