@@ -110,15 +110,19 @@ def _is_monitor(pid: int, container: str) -> bool:
 
 
 def _own_cgroup(pid: int, container: str) -> str:
-    for line in text_of(f"/proc/{pid}/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        before, found, after = path.partition(container)
-        own = before + found + after.partition("/")[0]
-        for mount in (controllers.removeprefix("name="), "unified"):
-            directory = f"/sys/fs/cgroup/{mount}{own}"
-            if found and os.path.isdir(directory):
-                return directory
+    of_systemd = _cgroups_of(1)
+    for hierarchy, path in _cgroups_of(pid).items():
+        # In a container, systemd may have only a subtree.
+        subtree = of_systemd.get(hierarchy, "").removesuffix("/init.scope").rstrip("/")
+        before, found, after = path.removeprefix(subtree).partition(container)
+        if found and os.path.isdir(directory := cgroups.root() + before + found + after.partition("/")[0]):
+            return directory
     return ""
+
+
+def _cgroups_of(pid: int) -> dict[str, str]:
+    rows = (line.split(":", 2) for line in text_of(f"/proc/{pid}/cgroup").splitlines())
+    return {hierarchy: path for hierarchy, _, path in rows}
 
 
 def kill_remains(trace: Trace) -> None:
