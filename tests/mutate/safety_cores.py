@@ -65,8 +65,9 @@ CORES = {
         "ha/test_ha_qemu.py",
         "ha/test_ha_qemu_handover.py",
     ),
-    "confirmation": Core("ha/runner/supervisors/confirmation.py", "ha/test_ha_confirmation.py"),
-    "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py", "ha/test_ha_engines.py"),
+    "supervisors": Core(
+        "ha/runner/supervisors", "ha/test_ha_confirmation.py ha/test_ha_supervisors.py", "ha/test_ha_engines.py"
+    ),
     "copy": Core(
         "ha/runner/guests/qemu/diskless.py ha/runner/guests/qemu/transfer.py",
         "ha/test_ha_qemu.py",
