@@ -59,7 +59,7 @@ def advised_payloads(status: dict[str, Any]) -> list[str]:
     """Return the values of `--payload` that the warnings `unguarded:UNIT` print."""
     warnings = [warning for node in status.get("nodes", ()) for warning in node.get("warnings", ())]
     text = " ".join(warning["text"] for warning in warnings if warning["id"].startswith("unguarded:"))
-    return sorted(set(re.findall(r"--payload (\w+:[\w./-]*\w)", text)))
+    return sorted(set(re.findall(r"--payload ([a-z]+:[\w./-]*\w)", text)))
 
 
 def _labels(processes: Iterable[str]) -> Counter[str]:
