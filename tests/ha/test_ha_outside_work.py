@@ -10,7 +10,7 @@ import trio
 from unit_models import make_unit
 from watching import watched
 
-from totemd.ha.runner import launches
+from totemd.ha.runner import escapes, launches
 from totemd.ha.runner.hazards import outside_work
 from totemd.ha.runner.scope import Member, Role
 from totemd.ha.runner.systemd import UnitState
@@ -36,10 +36,12 @@ class Host(launches.Processes):
         self.add(1, "systemd", parent=0, began_s=0, unit="init.scope")
         self.add(SERVER, "server", parent=1, began_s=server_began_s, environ=["LANG=C"])
 
-    def add(self, pid, command, *, parent=SERVER, began_s=1001, unit="server.service", flags=0, environ=(), name=""):
+    def add(
+        self, pid, command, *, parent=SERVER, began_s=1001, unit="server.service", flags=0, environ=(), name="", tty=0
+    ):
         name = name or os.path.basename(command.split()[0])
         ticks = began_s * os.sysconf("SC_CLK_TCK")
-        self.stats[pid] = ProcessStat(f"{pid} ({name}) S {parent} 0 0 0 0 {flags} {'0 ' * 12}{ticks}".encode())
+        self.stats[pid] = ProcessStat(f"{pid} ({name}) S {parent} 0 0 {tty} 0 {flags} {'0 ' * 12}{ticks}".encode())
         self.children[parent].append(pid)
         self._details[pid] = {"cmdline": command.split(), "environ": list(environ), "units": unit.split()}
 
@@ -116,6 +118,34 @@ def test_a_server_that_is_new_or_launches_such_programs_anyway_is_not_suspected(
     assert busy.suspects(ROUTE) == {}
 
 
+@pytest.mark.parametrize(
+    ("words", "is_linked"),
+    [
+        (["/bin/sh", "-ec", f"sleep 5; {ROUTE}"], False),
+        (["/bin/bash", "-c", f"until {ROUTE}; do sleep 5; done"], False),
+        (["/bin/sh", "-c", f"{ROUTE} && sleep 5 || true"], False),
+        (["/usr/bin/tmux", "new", "cd /srv && sleep 5"], True),
+        (["/bin/sh", "-c", "true; tmux new 'cd /srv; sleep 5'"], True),
+    ],
+)
+def test_what_the_units_own_shell_runs_is_no_link(words, is_linked):
+    host = Host()
+    host.add(NEW - 1, "sleep 5", began_s=900)
+    host.add(NEW, "sleep 5", environ=["DEBUG=true"])
+    unit = make_unit("app.service", ExecStart=[(words[0], words)])
+    [line] = escapes.start_lines(unit)
+    assert host.suspects(line) == ({NEW: True} if is_linked else {})
+
+
+def test_what_an_administrator_types_during_the_start_is_not_suspected():
+    host = Host()
+    host.add(NEW, "bash", began_s=500, unit="session-4.scope", tty=7)
+    host.add(NEW + 1, "journalctl -f", parent=NEW, unit="session-4.scope", tty=7)
+    assert host.suspects(ROUTE) == {}
+    host.add(NEW + 2, "worker", tty=8)
+    assert host.suspects("/opt/open-window") == {NEW + 2: False}
+
+
 def test_early_in_a_long_start_only_a_link_counts():
     host = Host()
     host.add(NEW, "worker", began_s=950)
@@ -165,6 +195,9 @@ def test_the_warning_outlasts_the_stop_ends_with_the_process_and_spares_a_unit_t
         time.sleep(0.05)
         systemd = Timestamps(began_s)
         services = [started("route", ROUTE, systemd), started("app", "tmux new -d sleep 7.25", systemd)]
+        with monkeypatch.context() as patch:
+            patch.setattr(launches, "LINKED_LIFE_S", 60)
+            assert trio.run(outside_work.OutsideWork().examine, services) == {}
         assert warnings() == ["outside-work:app.service"]
         services[1].unit_states["app.service"].update("inactive", "dead", has_job=False)
         assert warnings() == ["outside-work:app.service"]

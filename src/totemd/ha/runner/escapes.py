@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -43,6 +44,7 @@ _HANDS_OVER: Final = re.compile(
     rf"""|(systemctl){_WORDS}start +(?:--\S+ +)*\w"""
     rf"""|(systemd-nspawn) (?!{_LATER}--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
 )
+_SHELL: Final = re.compile(r"(^|/)(ba|da)?sh$")
 _LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
 
 
@@ -87,7 +89,9 @@ def is_only_through_helpers(unit: Unit) -> bool:
 
 def start_lines(unit: Unit) -> Iterator[str]:
     """Yield all commands of a unit's start, and the lines of their shell scripts. May block."""
-    return _lines(map(" ".join, (*unit.starts, *unit.helpers)))
+    commands = (*unit.starts, *unit.helpers)
+    # Only a shell gives a meaning to the operators in its arguments.
+    return _lines(" ".join(words) if _SHELL.search(words[0]) else shlex.join(words) for words in commands)
 
 
 def _start_commands(unit: Unit) -> list[str]:
@@ -115,7 +119,7 @@ def _lines(commands: Iterable[str]) -> Iterator[str]:
     for command in commands:
         yield command
         program, *arguments = command.split()
-        for path in map(Path, arguments[:1] if re.search(r"(^|/)(ba|da)?sh$", program) else [program]):
+        for path in map(Path, arguments[:1] if _SHELL.search(program) else [program]):
             with suppress(OSError):
                 if path.is_absolute() and path.is_file() and path.stat().st_size <= SCRIPT_BYTES_MAX:
                     text = path.read_text(errors="replace").replace("\\\n", " ")

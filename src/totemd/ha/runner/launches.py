@@ -29,6 +29,8 @@ _TICK_S: Final = 1 / os.sysconf("SC_CLK_TCK")
 _PF_FORKNOEXEC: Final = 0x40
 _PF_KTHREAD: Final = 0x200000
 _WORD: Final = re.compile(r"""[^\s'"`;&|()<>]+""")
+_COMMAND: Final = re.compile(r"""(?:"[^"]*"|'[^']*'|[^;&|])+""")
+_SHELL_PREFIX: Final = re.compile(r"^\s*(?:(?:(?:\S*/)?(?:ba|da)?sh(?: -\w+)+|if|then|elif|else|while|until|do)\s+)+")
 
 
 @record
@@ -99,7 +101,7 @@ class Processes:
 
 def suspects(processes: Processes, start: Start) -> Iterator[Suspect]:
     """Yield the processes outside a service that one of its units seems to have had launched."""
-    commands = [_words(line) for line in start.lines]
+    commands = [command for line in start.lines for command in _commands(line)]
     for top, stat in processes.stats.items():
         began_s = processes.began_s(top)
         is_new = start.began_s <= began_s <= start.ended_s
@@ -114,6 +116,11 @@ def suspects(processes: Processes, start: Start) -> Iterator[Suspect]:
                 yield Suspect(pid, processes.stats[pid].start_time, name, family[pid], True, began_s + LINKED_LIFE_S)
         elif is_launched and _is_unusual(processes, top, start):
             yield Suspect(top, stat.start_time, stat.name, family[top], False, began_s + UNLINKED_LIFE_S)
+
+
+def _commands(line: str) -> list[list[str]]:
+    """Split a line into commands that begin with their program, which the unit runs itself and passes to nobody."""
+    return [_words(_SHELL_PREFIX.sub("", command)) for command in _COMMAND.findall(line)]
 
 
 def _words(line: str) -> list[str]:
@@ -167,6 +174,9 @@ def _is_unusual(processes: Processes, pid: int, start: Start) -> bool:
     if processes.began_s(pid) < start.ended_s - UNLINKED_WINDOW_S:
         return False
     if processes.began_s(stat.parent) > start.began_s - SETTLED_S:
+        return False
+    # Whoever moves a service often types the next command just then.
+    if stat.terminal and stat.terminal == processes.stats[stat.parent].terminal:
         return False
     alike = (other for other in processes.children[stat.parent] if processes.stats[other].name == stat.name)
     return all(start.began_s <= processes.began_s(other) <= start.ended_s for other in alike)
