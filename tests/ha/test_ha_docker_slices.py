@@ -44,3 +44,15 @@ def test_own_scopes_in_other_slices_are_ordered_once_and_former_ones_are_forgott
     assert {path.stem for path in host_files.UNITS.glob("*.scope.d")} == {"docker-own.scope", "docker-nested.scope"}
     assert f"Before={host_files.SHUTDOWN_UNIT}\n" in host_files.supervisor_drop_in("docker-own.scope").read_text()
     assert reloads == ["docker"]
+
+    # A look that was under way when the last service was removed leaves nothing behind.
+    host_files.remove_guard("web.service")
+    guards.order_docker_scopes(["docker-own.scope"], existing=["docker-own.scope"])
+    assert not list(host_files.UNITS.iterdir())
+
+
+def test_a_unit_that_starts_its_container_through_a_program_of_its_own_is_examined():
+    service = watched("web.service", state=State.RUNNING)
+    assert not docker_slices.DockerSlices().concerns(service)
+    service.scope.members["web.service"].unit.after = ("docker.service",)
+    assert docker_slices.DockerSlices().concerns(service)

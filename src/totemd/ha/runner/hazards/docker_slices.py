@@ -14,6 +14,7 @@ from totemd.ha.runner.sources.source import HostSource, Watched
 from totemd.ha.runner.supervisors import guards
 from totemd.ha.runner.supervisors.claims import Supervisor
 from totemd.ha.runner.supervisors.listing import list_covered
+from totemd.ha.runner.supervisors.proposals import may_hand_over
 from totemd.host.processes import cgroup_processes
 
 
@@ -23,7 +24,7 @@ class DockerSlices(HostSource):
     topic = "slices"
 
     def concerns(self, service: Watched) -> bool:
-        hands_over = any(member.unit.handover for member in service.scope.members.values())
+        hands_over = any(may_hand_over(member.unit) for member in service.scope.members.values())
         return service.is_active and (hands_over or bool(service.definition.payloads))
 
     async def examine(self, services: Sequence[Watched]) -> Mapping[str, list[Condition]]:
