@@ -638,6 +638,25 @@ def test_a_container_that_another_service_runs_here_is_no_copy(host):
     assert "another service" in warnings_of(supervised)
 
 
+@pytest.mark.parametrize("name", ["7", 'the "old" one', "a\\b", "R&D (1)"])
+def test_a_guest_of_any_name_is_guarded_and_is_ended_by_its_uuid(host, name):
+    uuid = "0b1d0e4c-6f0a-4c57-9a53-3c1f6a2d7e10"
+    supervised = host.manage(unit_of("virsh start mail"), f"libvirt:{name}")
+    assert subprocess.run([host_files.LIBVIRT_HOOK, name, "prepare"], input=b"", check=False).returncode
+    words = ["sh", "-c", "echo; read line", f"guest={name},debug-threads=on", "-uuid", uuid]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
+        qemu.stdout.readline()
+        host.write(f"run/libvirt/qemu/{name}.pid", str(qemu.pid))
+        trio.run(supervised.stop, UNIT, 0)
+    assert host.calls("virsh") == [f"--connect=qemu:///system destroy -- {uuid}"]
+
+
+def test_a_shutdown_stops_the_scopes_of_guests_and_of_podman_after_the_services(host):
+    host.manage(unit_of("virsh start mail"), "libvirt:mail", "podman:web")
+    for scope in ("machine-.scope", "libpod-.scope"):
+        assert f"Before={host_files.SHUTDOWN_UNIT}\n" in host_files.supervisor_drop_in(scope).read_text()
+
+
 def test_a_guest_is_killed_if_libvirt_does_not_end_it(host, capfd):
     supervised = host.manage(unit_of("virsh start mail"), "libvirt:mail")
     words = ["sh", "-c", "echo; read line", "guest=mail,debug-threads=on"]

@@ -1,6 +1,5 @@
 """The form in which the guards and the runner select a named or confirmed container or guest."""
 
-import json
 import re
 import shutil
 from collections.abc import Iterable
@@ -59,11 +58,10 @@ def _label(name: str, values: Iterable[str]) -> str:
 
 
 def _any_of(texts: Iterable[str]) -> str:
-    """Return a pattern for these values inside a JSON string."""
+    """Return a pattern for these values. Only a guest's name can have quotes or backslashes, and is never escaped."""
     patterns = set()
     for text in texts:
-        quoted = json.dumps(text, ensure_ascii=False)[1:-1]
-        literal = re.sub(r"[.\[\\()*+?{|^$]", r"\\\g<0>", quoted)
+        literal = re.sub(r"[.\[\\()*+?{|^$]", r"\\\g<0>", text)
         # docker escapes these, and podman does not.
         patterns.add(re.sub("[&<>]", lambda match: rf"({match[0]}|\\u{ord(match[0]):04x})", literal))
     return f"({'|'.join(sorted(patterns))})"

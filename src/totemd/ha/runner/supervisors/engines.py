@@ -5,6 +5,7 @@ They outlive dockerd and libvirtd, and a question would start these daemons. So 
 
 import json
 import os
+import re
 import signal
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -52,7 +53,7 @@ class Guest(NamedTuple):
     restarts: bool = False
     """Whether it has a restart policy or autostart, or podman has yet to tell."""
     id: str = ""
-    """A container's full id."""
+    """A container's full id, or a running guest's UUID."""
     trace: Trace = Trace()
 
     def __str__(self) -> str:
@@ -251,8 +252,10 @@ def _of_libvirt() -> Iterator[Guest]:
             yield guest
         elif file.suffix == ".pid":
             pid = int(text_of(file) or 0)
-            if f"\0guest={name.replace(',', ',,')}," in text_of(f"/proc/{pid}/cmdline"):
-                yield guest._replace(is_active=True, pid=pid, started_s=_started_s(pid))
+            arguments = text_of(f"/proc/{pid}/cmdline")
+            if f"\0guest={name.replace(',', ',,')}," in arguments:
+                uuid = re.search(r"\0-uuid\0([0-9a-f-]+)", arguments)
+                yield guest._replace(is_active=True, pid=pid, started_s=_started_s(pid), id=uuid[1] if uuid else "")
 
 
 def request_stop(guest: Guest, timeout_s: float, cancel: Event) -> None:
@@ -286,6 +289,8 @@ def _order(guest: Guest, words: Sequence[str], timeout_s: float, cancel: Event |
         Supervisor.PODMAN: ["podman"],
         Supervisor.LIBVIRT: ["virsh", "--connect=qemu:///system"],
     }
+    # virsh would take a name such as 7 for the id of another guest.
+    target = guest.id if guest.supervisor is Supervisor.LIBVIRT and guest.id else guest.name
     with suppress(OperatorError, OSError):
-        return not programs.run([*client[guest.supervisor], *words, "--", guest.name], timeout_s, stop=cancel).status
+        return not programs.run([*client[guest.supervisor], *words, "--", target], timeout_s, stop=cancel).status
     return False
