@@ -90,7 +90,10 @@ def test_a_shutdown_leaves_each_payload_to_its_service_and_ends_the_others_as_us
     if has_libvirt_guests:
         hake.must("systemctl", "start", "libvirt-guests")
     hake.must("virsh", "start", "other")
-    bystander = site.shell("hake", f"podman run -d --init --network host {IDLES}").split()[-1]
+    # Started from the lab's shell, crun takes the container out of its scope.
+    as_unit = "systemd-run --quiet --wait --property=UnsetEnvironment=INVOCATION_ID"
+    site.shell("hake", f"{as_unit} podman run -d --replace --name other --init --network host {IDLES}")
+    bystander = site.shell("hake", "podman inspect --format '{{.Id}}' other").split()[-1]
     scopes = site.shell("hake", "systemctl list-units --type=scope --full")
     assert re.search(r"machine-qemu\S+mail\.scope", scopes)
     assert f"libpod-{bystander}.scope" in scopes
