@@ -385,6 +385,52 @@ def test_a_later_start_is_pinned_only_for_a_new_container_that_may_return(host, 
     assert bool(supervised.unrecorded_pins()) == is_pinned
 
 
+@pytest.mark.parametrize(
+    ("configuration", "is_pinned"),
+    [(SHOP, False), (SHOP.replace("'no'", "always"), True), ("", True)],
+    ids=["unchanged", "edited", "no answer"],
+)
+def test_a_later_start_of_compose_is_pinned_unless_it_adds_nothing_that_may_return(host, configuration, is_pinned):
+    unit = unit_of("docker-compose up -d", **host.compose(configuration))
+    supervised = host.manage(unit, stored=confirmed("compose:shop/db"))
+    supervised.begin_start([UNIT])
+    assert bool(supervised.unrecorded_pins()) == is_pinned
+
+
+@pytest.mark.parametrize("policy", ["always", "no"])
+def test_an_upgrade_pins_the_service_if_a_running_container_that_may_return_loses_its_guard(host, policy):
+    host.start = START
+    host.inherit('"Name":"/(db|web)"')
+    host.run("web", MEANWHILE)
+    host.run("db", 99, policy=policy)
+    supervised = host.manage(unit_of("sh -c 'docker start web\n(docker start db)'"))
+    look(supervised)
+    assert host.skipped_by_docker() == {"web"}
+    assert report_of(supervised).may_return == (policy == "always")
+
+
+def test_a_guest_with_autostart_is_no_longer_suspected_once_another_service_guards_it(host, monkeypatch):
+    monkeypatch.setattr(engines, "LIBVIRT_AUTOSTART", host.write("autostart/mail.xml", "").parent)
+    host.start = START
+    supervised = host.manage(unit_of("server"), stored=(UnitPayload(UNIT, "libvirt:mail"),))
+    assert report_of(supervised).may_return
+    host.manage(unit_of("server", "mail.service"), "libvirt:mail", service="mail")
+    look(supervised)
+    assert report_of(supervised) == ManagedUnit(UNIT)
+
+
+@pytest.mark.parametrize(("user", "asked"), [("", [("docker-compose", "-p", "secret")]), ("app", [])])
+def test_a_script_cannot_have_the_runner_read_variables_for_its_user(host, user, asked):
+    script = f". {host.write('private', 'PASSWORD=secret')}; docker-compose -p $PASSWORD up"
+    proposal = propose(unit_of(f"sh -c '{script}'", User=user))
+    assert [one.question.words for one in proposal.questions] == asked
+
+
+def test_compose_is_never_asked_as_root_for_another_user(host):
+    assert not proposed_by(unit_of("docker-compose up -d", User="no-such-user", **host.compose(SHOP)))
+    assert not (host.root / "docker-compose.log").exists()
+
+
 def test_a_proposal_that_matches_nothing_pins_the_service(host):
     host.start = START
     supervised = host.manage(unit_of("docker start web"))

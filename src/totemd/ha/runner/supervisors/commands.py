@@ -31,6 +31,7 @@ class Command(NamedTuple):
     words: Sequence[str]
     directory: str
     environment: dict[str, str]
+    is_root: bool = True
 
     @property
     def program(self) -> str:
@@ -137,8 +138,10 @@ def _interpret(text: str, arguments: Sequence[str], shell: Command, files: Files
         elif command.program in ("cd", "pushd"):
             shell = shell._replace(directory=command.path(command.words[-1]))
         elif command.program in (".", "source"):
-            variables = files.variables(command.path(command.words[-1]), optional=True)
-            shell = shell._replace(environment=shell.environment | variables)
+            # The runner reads as root, and would pass the values to a program of the script's user.
+            if shell.is_root:
+                variables = files.variables(command.path(command.words[-1]), optional=True)
+                shell = shell._replace(environment=shell.environment | variables)
         elif command.program not in ("echo", "printf", "logger", "set", "fi", "done"):
             yield from unfold(command, files, shells - 1)
 

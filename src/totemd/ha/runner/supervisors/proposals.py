@@ -118,7 +118,7 @@ class Proposal:
             return True
         for one in self.compositions:
             known = {name.service for name in confirmed if one.project in ("", name.name)}
-            if one.returning - known or not (one.services or confirmed):
+            if one.returning - known or not one.services:
                 return True
         return False
 
@@ -247,7 +247,7 @@ def propose(unit: Unit) -> Proposal:
 
     def unfolded(lines: Iterable[Sequence[str]]) -> Iterator[Command]:
         for words in lines:
-            yield from unfold(Command(words, unit.directory, environment), proposal.files)
+            yield from unfold(Command(words, unit.directory, environment, unit.is_root), proposal.files)
 
     for command in unfolded(unit.starts):
         proposal.add(command)

@@ -43,7 +43,7 @@ class Finding:
 
     def __init__(self, case: Case, installed: Mapping[str, Collection[Claim]]) -> None:
         self._case = case
-        self._installed = installed
+        self._of_others = {claim for holder, claims in installed.items() if holder != case.holder for claim in claims}
         self.confirmed = set(case.confirmed)
         self.suspected = set(case.suspected)
         self.unconfirmed: list[Guest] = []
@@ -93,9 +93,11 @@ class Finding:
                 self._judge(guest, evidence)
             elif not guest.restarts and not proposed.isdisjoint(names_of(guest)):
                 self.has_idle_payload = True
+        heirs = [guest for guest in guests.values() if guest.is_active and covered(self._inherited, guest)]
         if self.is_certain:
             self._narrow_inherited(guests.values())
         if self.is_certain and case.is_up:
+            self._suspect(heirs)
             self._forget(guests.values())
         self.suspected -= self.confirmed
 
@@ -129,9 +131,7 @@ class Finding:
         return not proposal.missing and all(one.project for one in proposal.compositions)
 
     def _is_guarded(self, guest: Guest) -> bool:
-        case = self._case
-        others = (claims for holder, claims in self._installed.items() if holder != case.holder)
-        return covered(self._inherited, guest) or any(covered(claims, guest) for claims in others)
+        return covered(self._inherited, guest) or covered(self._of_others, guest)
 
     def _narrow_inherited(self, guests: Iterable[Guest]) -> None:
         """Until the owner has confirmed something, keep those claims of release 0.5.0 that the proposal bears out."""
@@ -146,6 +146,13 @@ class Finding:
                 kept |= claims_of(names_of(guest)[:1])
         self._inherited = kept
 
+    def _suspect(self, heirs: Iterable[Guest]) -> None:
+        """Suspect what has had a guard, unless compose has ruled it out. `_forget` drops what needs no pin."""
+        projects = {one.project for one in self._case.proposal.compositions if one.project}
+        for guest in heirs:
+            if guest.project not in projects:
+                self.suspected.update(names_of(guest)[:1])
+
     def _forget(self, guests: Collection[Guest]) -> None:
         case = self._case
         if case.is_new_start and case.proposal.is_complete and self._is_resolved:
@@ -154,7 +161,9 @@ class Finding:
         returning = (guest for guest in guests if guest.restarts and not self._is_guarded(guest))
         remaining = {name for guest in returning for name in names_of(guest)}
         # No listing has the guests that are shut off.
-        self.suspected &= remaining | {name for name in self.suspected if _has_autostart(name)}
+        autostarting = filter(_has_autostart, self.suspected)
+        remaining |= {name for name in autostarting if self._of_others.isdisjoint(claims_of([name]))}
+        self.suspected &= remaining
         self.suspected -= {name for guest in guests if covered(self.claims, guest) for name in names_of(guest)}
 
 
