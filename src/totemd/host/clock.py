@@ -27,6 +27,12 @@ def clock() -> float:
     return time.clock_gettime(CLOCK_MONOTONIC_RAW) + _suspended_s
 
 
+def suspended_s() -> float:
+    """Return for how long the host has been suspended since it booted."""
+    clock()
+    return _suspended_s
+
+
 def boot_time() -> float:
     """Return the seconds since the host booted, by the slewed CLOCK_BOOTTIME."""
     return time.clock_gettime(CLOCK_BOOTTIME)

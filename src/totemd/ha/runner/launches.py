@@ -5,13 +5,13 @@ The kernel does not record who asked for a process, so the result is a guess, wh
 
 import os
 import re
-import time
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from totemd.ha.runner.units import vital_role
+from totemd.host.clock import suspended_s
 from totemd.host.processes import ProcessStat, process_stat
 from totemd.host.shortage.failures import unless_shortage
 from totemd.record import record
@@ -65,7 +65,7 @@ class Processes:
         self.stats: dict[int, ProcessStat] = {}
         self.children: dict[int, list[int]] = defaultdict(list)
         # Unlike systemd's timestamps, start times include the time for which the host was suspended.
-        self._suspended_s = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+        self._suspended_s = suspended_s()
         for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
             with unless_shortage():
                 stat = process_stat(pid)

@@ -7,7 +7,6 @@ import json
 import os
 import re
 import signal
-import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
@@ -23,6 +22,7 @@ from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.commands import stamp
 from totemd.ha.runner.supervisors.podman_store import Trace, kill_remains
 from totemd.ha.runner.supervisors.state_files import names_in, text_of
+from totemd.host.clock import suspended_s
 
 ANSWER_S: Final = 20.0
 KILL_S: Final = 3.0
@@ -118,8 +118,7 @@ def _started_s(pid: int) -> float:
     if not ticks:
         return 0.0
     # Unlike systemd's clock, the kernel's start times include the time in suspension.
-    suspended_s = round(time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic(), 2)
-    return ticks / os.sysconf("SC_CLK_TCK") - suspended_s
+    return ticks / os.sysconf("SC_CLK_TCK") - round(suspended_s(), 2)
 
 
 def _with_labels(guest: Guest, labels: Mapping[str, str]) -> Guest:
