@@ -17,6 +17,8 @@ from totemd.ha.core.model.observation import CLEAR, Activity
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.supervisors import commands, engines, guards, podman, podman_store, tracker
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
+from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner.unit_group import UnitGroup
 
 UNIT = "app.service"
 SHOP = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
@@ -90,7 +92,7 @@ class Host:
         container = f"id-{name}"
         self.index.append({"id": container, "names": [name]})
         self.write("var/lib/containers/storage/vfs-containers/containers.json", json.dumps(self.index))
-        self.write(f"details/{container}", json.dumps([container, labels, policy, ["podman", "run"]]) + "\n")
+        self.write(f"details/{container}", json.dumps([container, labels, policy]) + "\n")
         if labels == SHOP:
             self.write("matches", container)
         process = self.run(container)
@@ -146,6 +148,7 @@ def host(tmp_path, monkeypatch):
 def impatient(monkeypatch):
     monkeypatch.setattr(engines, "KILL_S", 0.1)
     monkeypatch.setattr(tracker, "_CLEAN_UP_S", 0)
+    monkeypatch.setattr(tracker, "_ENGINE_POLL_S", 0.01)
     return lambda: monkeypatch.setattr(podman, "WAIT_S", 0.05)
 
 
@@ -206,10 +209,12 @@ def test_a_new_runner_knows_a_container_by_its_labels_while_podman_is_silent(hos
     assert not (host_files.RUN / "podman").stat().st_mode & 0o077
     impatient()
     host.silence_podman()
-    host.podman("other")
+    other = host.podman("other")
     tracked = host.track(Supervisor.PODMAN, SHOP_DB)
     assert observe(tracked).is_present
     end(database)
+    assert observe(tracked).activity is Activity.UNKNOWN, "the other one may be a new container of the project"
+    end(other)
     assert observe(tracked).is_absent
 
 
@@ -277,6 +282,84 @@ def test_the_end_of_a_process_proves_a_stop_unless_dockerd_may_restart_it(host, 
     assert observe(tracked).is_present == is_present
 
 
+class Manager(Systemd):
+    """Is asked only whether the host shuts down."""
+
+    def __init__(self):
+        super().__init__(lambda: None, lambda _: None)
+        self.is_going_down = False
+
+    async def is_shutting_down(self):
+        return self.is_going_down
+
+
+def stop_with(tracked, end_the_wait):
+    """Stop the unit, and call `end_the_wait` once the stop waits. Return the warnings until then."""
+    systemd = Manager()
+    group = UnitGroup(systemd)
+    group.supervised.tracker = tracked
+    warnings = []
+
+    async def meanwhile():
+        while not tracked.holdups():
+            await trio.sleep(0.01)
+        ends_by = group.patience.ends_by
+        while group.patience.ends_by == ends_by:
+            await trio.sleep(0.01)
+        warnings.extend(condition.id for condition in tracked.holdups())
+        end_the_wait(systemd)
+
+    async def stop():
+        with trio.fail_after(20):
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(meanwhile)
+                await group.stop(make_unit(UNIT), 0, 0)
+                tasks.cancel_scope.cancel()
+
+    trio.run(stop)
+    assert not tracked.holdups()
+    return warnings
+
+
+@pytest.fixture
+def frozen_docker(host, impatient):
+    host.docker("web", host.run("id-web").pid, "always")
+    host.program("docker", "exec sleep 5")
+    return host.track(Supervisor.DOCKER, WEB)
+
+
+def test_a_stop_waits_until_a_frozen_dockerd_has_obeyed(host, frozen_docker):
+    config = host.root / "var/lib/docker/containers/id-web/config.v2.json"
+    obey = f"""sed -i 's/"Running":true/"Running":false/' {config}"""
+    assert stop_with(frozen_docker, lambda _: host.program("docker", obey)) == ["silent-engine:docker"]
+    assert observe(frozen_docker) == CLEAR
+
+
+def test_a_shutdown_of_the_host_ends_the_wait_for_an_engine(frozen_docker):
+    assert stop_with(frozen_docker, lambda systemd: setattr(systemd, "is_going_down", True))
+    assert observe(frozen_docker).is_present
+
+
+def test_a_stop_waits_for_podman_to_identify_a_container_and_then_ends_it(host, impatient, monkeypatch):
+    impatient()
+    monkeypatch.setattr(podman, "RETRY_S", 0)
+    host.program("podman", "exit 125")
+    other = host.podman("other")
+    database = host.podman("db", labels=SHOP)
+    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    ServiceFiles("app").environment.touch()
+    answer = PODMAN.format(root=host.root)
+    assert stop_with(tracked, lambda _: host.program("podman", answer)) == ["silent-engine:podman"]
+    database.wait(5)
+    assert other.poll() is None
+
+
+def test_a_stop_does_not_wait_for_a_process_that_survives_the_kill(frozen_docker, monkeypatch):
+    monkeypatch.setattr(engines, "kill", lambda _: None)
+    assert stop_with(frozen_docker, lambda _: None) == []
+    assert observe(frozen_docker).is_present
+
+
 def test_a_poll_reads_no_file_of_a_bystander_unless_it_has_changed(host, monkeypatch):
     monkeypatch.setattr(commands, "SETTLE_S", 0)
     host.podman("web")
@@ -313,3 +396,36 @@ def test_what_has_started_since_a_moment_is_described(host):
     }
     assert all(guest.started_s <= time.monotonic() for guest in guests)
     assert "id-early" not in "".join(host.calls())
+
+
+def test_a_pid_file_whose_number_was_reused_names_no_process_of_the_container(host):
+    end(host.podman("web", "always"))
+    files = "run/containers/storage/vfs-containers/id-web/userdata"
+    stranger = host.run("id-other")
+    conmon = shutil.copy("/bin/sh", host.root / "conmon")
+    other_monitor = host.spawn(conmon, "-c", "echo; sleep 5; :", "id-other", "more")
+    other_monitor.stdout.readline()
+    host.write(f"{files}/pidfile", str(stranger.pid))
+    host.write(f"{files}/conmon.pid", str(other_monitor.pid))
+    assert observe(host.track(Supervisor.PODMAN, WEB)) == CLEAR
+
+
+def test_a_process_that_outlasts_the_main_one_in_its_cgroup_is_a_copy(host, monkeypatch):
+    monkeypatch.setattr(podman_store.cgroups, "root", lambda: f"{host.root}/cgroup")
+    web = host.podman("web")
+    members = host.write("cgroup/id-web.scope/cgroup.procs", str(host.run("id-web").pid))
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    observe(tracked)
+    end(web)
+    assert observe(tracked).is_present
+    members.write_text("")
+    assert observe(tracked) == CLEAR
+
+
+def test_a_stop_is_not_verified_while_a_kill_is_pending(host):
+    web = host.podman("web")
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    observe(tracked)
+    assert tracked.kill_soon()
+    end(web)
+    assert observe(tracked).is_present

@@ -255,8 +255,7 @@ class UnitGroup:
             states = {unit.name: self.states[unit.name]}
             with trio.move_on_after(limit_s if unit.is_device else unit.stop_timeout_s + SELF_TIMED_MAX_S):
                 await self._wait_until(lambda: not self.payloads.clean_up(states))
-        self.patience.allow(guest_limit_s)
-        await self.supervised.stop(unit.name, guest_limit_s)
+        await self._stop_guests(unit.name, guest_limit_s)
         # Leftover processes could keep a later unit, such as a mount, from stopping.
         if unit.kind == "service" and unit.name in self.scope.members:
             with SHORTAGES.tolerated():
@@ -268,6 +267,21 @@ class UnitGroup:
                 for cgroup in cgroups.find([unit.name]):
                     cgroups.kill(cgroup)
                 await self._wait_for_exit(unit, KILL_WAIT_S)
+
+    async def _stop_guests(self, name: str, limit_s: float) -> None:
+        self.patience.allow(limit_s)
+        await self.supervised.stop(name, limit_s)
+        # A failed stop would cost the host. The core still ends this wait at the deadline for lost quorum.
+        if await self.supervised.tracker.wait_for_engines(name, self._extend_wait_for_engines):
+            self.patience.allow(limit_s)
+            await self.supervised.stop(name, limit_s)
+
+    async def _extend_wait_for_engines(self) -> bool:
+        """Return False at a host shutdown, which ends an engine only after the services."""
+        self.patience.allow()
+        with suppress(OSError):
+            return not await self._systemd.is_shutting_down()
+        return True
 
     async def finish_starts(self, names: Iterable[str]) -> None:
         """Wait until none of these units is starting, for as long as their own timeouts allow."""

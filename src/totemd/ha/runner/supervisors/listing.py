@@ -6,6 +6,7 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
+from totemd.ha.runner.supervisors.podman_store import Trace
 
 
 def covered(claims: Iterable[Claim], guest: Guest) -> bool:
@@ -31,7 +32,7 @@ class Listing:
         """The units with a guest that another service claims too."""
         self.silent: set[Supervisor] = set()
         self.is_incomplete = False
-        """Whether a running container may be the service's, although none is known."""
+        """Whether a running container that podman has not described may be the service's."""
         self.is_started = False
         self.may_resume = False
         installed = guards.read_claims() if holders else {}
@@ -59,3 +60,15 @@ class Listing:
 
     def active(self) -> dict[Guest, str]:
         return {guest: unit for guest, unit in self.guests.items() if guest.is_active}
+
+    def awaited(self, unit: str) -> set[Supervisor]:
+        """Return the supervisors whose answer is all that the proof of a unit's stop still lacks."""
+        guests = [guest for guest, name in self.active().items() if name == unit]
+        if any(guest.pid or guest.trace != Trace() for guest in guests):
+            return set()
+        awaited = {guest.supervisor for guest in guests}
+        if self.may_resume:
+            awaited.add(Supervisor.DOCKER)
+        if self.is_incomplete and self.is_started:
+            awaited.add(Supervisor.PODMAN)
+        return awaited

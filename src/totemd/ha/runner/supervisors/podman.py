@@ -31,7 +31,7 @@ RETRY_S: Final = 5.0
 _NAME: Final = '"Name":"/'
 _LABEL: Final = re.compile(r'"(com\.docker\.compose\.[a-z_.]+)":"(.*)"')
 _LITERALS: Final = re.compile(r"\(((?:[\w/|-]|\\\.)+)\)")
-_FIELDS: Final = (".ID", ".Config.Labels", ".HostConfig.RestartPolicy.Name", ".Config.CreateCommand")
+_FIELDS: Final = (".ID", ".Config.Labels", ".HostConfig.RestartPolicy.Name")
 
 _Filters = tuple[str, ...]
 
@@ -41,7 +41,6 @@ class Details(NamedTuple):
 
     labels: Mapping[str, str] = {}
     restarts: bool = True
-    command: Collection[str] = ()
 
 
 class Container(NamedTuple):
@@ -53,15 +52,15 @@ class Container(NamedTuple):
 
     @property
     def description(self) -> str:
-        compact = partial(json.dumps, ensure_ascii=False, separators=(",", ":"))
-        return f'{_NAME}{self.name}" {compact(self.details.labels)} "CreateCommand":{compact(self.details.command)}'
+        labels = json.dumps(self.details.labels, ensure_ascii=False, separators=(",", ":"))
+        return f'{_NAME}{self.name}" {labels}'
 
 
 class Containers(NamedTuple):
     found: list[Container]
     is_silent: bool
     unidentified: set[Claim]
-    """The claims that cover no known container, but may cover a running one that podman has not described."""
+    """The claims that may cover a running one that podman has not described."""
 
 
 class _Question:
@@ -134,9 +133,9 @@ class _Memory:
         template = ",".join(f"{{{{json {field}}}}}" for field in _FIELDS)
         outcome = programs.run(["podman", "container", "inspect", f"--format=[{template}]", *containers], ANSWER_S)
         for line in filter(None, outcome.output.split("\n")):
-            container, labels, policy, command = json.loads(line)
+            container, labels, policy = json.loads(line)
             with self._lock:
-                self.details[container] = Details(dict(labels or {}), policy not in ("", "no"), list(command or ()))
+                self.details[container] = Details(dict(labels or {}), policy not in ("", "no"))
         if any(container not in self.details for container in set(containers).intersection(Store().names)):
             raise OperatorError(outcome.errors)
 
@@ -168,7 +167,7 @@ class _Memory:
                 return
             # A full /run must not keep a stop from being verified.
             with suppress(OSError):
-                # A command line may quote a password.
+                # A label may quote a password.
                 self._path.parent.mkdir(mode=0o700, exist_ok=True)
                 host_files.update(self._path, text)
                 self._saved = text
@@ -238,17 +237,15 @@ def find(claims: Collection[Claim]) -> Containers:
         names = _fitting_names(claim, tuple(store.names.values()))
         named = {container for container, name in store.names.items() if name in names}
         candidates |= named
-        is_by_name_alone = len(claim.patterns) == 1
-        to_describe.update(filter(store.pid, named) if is_by_name_alone else named)
+        to_describe.update(filter(store.pid, named))
     has_described = memory.describe(to_describe)
 
     found = []
     unidentified = {claim for claim in claims if incomplete.intersection(searches[claim])}
     for key in sorted(candidates.intersection(store.names)):
         description = Container(key, store.names[key], 0, memory.details.get(key, Details()), Trace()).description
-        if covering := {claim for claim in claims if claim.covers(claim.supervisor, description)}:
+        if any(claim.covers(claim.supervisor, description) for claim in claims):
             found.append(memory.container(store, key))
-            unidentified -= covering
     memory.save()
     return Containers(found, not (has_searched and has_described), unidentified)
 

@@ -2,7 +2,7 @@
 
 import shlex
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -13,9 +13,7 @@ from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.observation import Observation, combine, maybe_present, present, unable
 from totemd.ha.runner.kill_log import log_kill, log_stop
 from totemd.ha.runner.supervisors import engines
-from totemd.ha.runner.supervisors.claims import (
-    Supervisor,
-)
+from totemd.ha.runner.supervisors.claims import Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
 from totemd.ha.runner.supervisors.listing import Listing
 from totemd.ha.runner.units import Unit
@@ -26,6 +24,7 @@ READ_S: Final = 30.0
 STRAY_WAIT_S: Final = 10.0
 """How long a copy that the cluster has not started gets for a clean stop."""
 _EXIT_POLL_S: Final = 0.2
+_ENGINE_POLL_S: Final = 1.0
 _COMMANDS_MAX: Final = 16
 _CLEAN_UP_S: Final = 2.0
 """How long a stop command may go on after the kernel has shown that its guest has ended."""
@@ -37,6 +36,8 @@ SILENT_ENGINE: Final = "silent-engine"
 def _silent(supervisor: Supervisor) -> Condition:
     evidence = f"{supervisor} does not answer questions about the service's containers"
     remedy = "look for a command that holds one of them, such as an export"
+    if supervisor is Supervisor.DOCKER:
+        remedy = "let dockerd go on, or restart docker.service"
     return Condition(SILENT_ENGINE, supervisor.value, evidence, Effect.LAST_RESORT, remedy, is_certain=False)
 
 
@@ -52,6 +53,8 @@ class Tracker:
         """False while no claim is installed. Such a service needs no thread to verify its stop."""
         self.listing = Listing({})
         """The result of the last look."""
+        self._awaited: set[Supervisor] = set()
+        """The supervisors for which a stop is waiting."""
         self._must_kill = trio.Event()
         self._killed: set[str] = set()
         """The targets of the last kill, which is repeated for as long as they run."""
@@ -100,6 +103,10 @@ class Tracker:
         stale_saves = (unable(text, "stale-save") for text in self._stale_saves(listing))
         return combine(*parts, *stale_saves)
 
+    def holdups(self) -> list[Condition]:
+        """Return the warnings about the supervisors for which a stop is waiting."""
+        return [_silent(supervisor) for supervisor in sorted(self._awaited)]
+
     def _stale_saves(self, listing: Listing) -> Iterator[str]:
         for guest, name in listing.guests.items():
             is_saved = guest.supervisor is Supervisor.LIBVIRT and not guest.is_active
@@ -124,6 +131,29 @@ class Tracker:
             with trio.move_on_after(patience_s):
                 await self._stop_cleanly(unit, guests, patience_s)
             await self._kill(await self._active_of(unit))
+
+    async def wait_for_engines(self, unit: str, may_go_on: Callable[[], Awaitable[bool]]) -> bool:
+        """After `stop`, wait while only a supervisor's silence keeps it from being proven. Return whether it did."""
+        if unit not in self._units or not await self._look_for_awaited(unit):
+            return False
+        try:
+            while await may_go_on():
+                # dockerd restarts a container on waking, unless it has been told to stop it.
+                expected = [guest for guest, name in self.listing.active().items() if name == unit]
+                await self._for_each(expected, engines.kill)
+                await trio.sleep(_ENGINE_POLL_S)
+                self._awaited = await self._look_for_awaited(unit)
+                if not self._awaited:
+                    break
+        finally:
+            self._awaited = set()
+        return True
+
+    async def _look_for_awaited(self, unit: str) -> set[Supervisor]:
+        # A look that fails is no reason to give up the host.
+        with suppress(OSError, MemoryError, OperatorError):
+            await self.look()
+        return self.listing.awaited(unit)
 
     async def _stop_cleanly(self, unit: str, guests: Collection[Guest], patience_s: float) -> None:
         """Return once the guests have ended, whether or not their supervisor answers."""

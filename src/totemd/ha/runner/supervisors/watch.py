@@ -360,7 +360,7 @@ class Supervised(ServiceSource):
         with suppress(OSError, MemoryError):
             seen = await self.observe()
         self._report(seen)
-        return list(self._review())
+        return [*self._review(), *self.tracker.holdups()]
 
     def _report(self, seen: Observation | None) -> None:
         report = seen, self.suspicion(), [self.describe(ManagedUnit(name)) for name in self._members]
