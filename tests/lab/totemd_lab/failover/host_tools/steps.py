@@ -27,8 +27,9 @@ _TAKEOVER_S = 25.0
 """Longer than a takeover needs with WATCHDOG_S."""
 _NOTICE_S = 26.0
 """How long a runner may take to find that an engine does not answer."""
-_STALL_S = 90.0
-"""Long enough for a stop to time out, and then for the watchdog to expire."""
+_STALL_S = 140.0
+"""Long enough for a stop command to time out, then for _SHORT_STOP_LIMIT_S twice, and for the watchdog to expire."""
+_SHORT_STOP_LIMIT_S = 10
 _WITH_UNIT = "timeout 300 sh -c 'until systemctl is-active {unit} | grep -q ^activ; do sleep 0.2; done; {command}'"
 _RAISE_VERSION = f"""\
 dpkg-deb --raw-extract {PACKAGE} /tmp/newer
@@ -202,6 +203,7 @@ class Episode:
 
     def slow_owner_move(self) -> None:
         """The owner's engine is slow during a move. The move may wait for a frozen daemon, but costs no host."""
+        self._judge.command(self._service("set", f"--stop-limit {_SHORT_STOP_LIMIT_S}"))
         with self._judge.faulty(self._owner, may_be_reset=False), self._stalled(self._owner):
             self._judge.command(self._service("move", f"{self._standby} --no-wait"))
             self._judge.watch(_STALL_S, until=lambda: self._judge.hosts() == [self._standby])
