@@ -3,7 +3,6 @@
 from totemd.ha.core.lifecycle import blame, promises, waits
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.local.situation import Situation
-from totemd.ha.core.model.observation import Activity
 from totemd.ha.core.model.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.placing import reasons
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
@@ -56,7 +55,7 @@ def published(context: Context) -> tuple[State, str]:
         return State.BLOCKED, context.own_record.reason
     seen = context.workload.observation
     awaits_look = context.state is State.UNKNOWN and not context.timer.reached(waits.for_look(context).until)
-    if seen.activity is Activity.UNKNOWN and not awaits_look:
+    if seen.is_unobserved and not awaits_look:
         return State.UNKNOWN, seen.evidence
     if context.awaits_others:
         return State.WAITING, context.placement.why_waiting()

@@ -62,7 +62,8 @@ def _stored(seen: Observation) -> StoredObservation:
         evidence=seen.evidence,
         ability=seen.ability,
         obstacle=seen.obstacle[:EVIDENCE_LENGTH_MAX],
-        has_lapsed=seen.has_lapsed,
+        # To all releases, this means a doubt that holds no other node back.
+        has_lapsed=seen.has_lapsed or seen.is_pinned_here,
         is_forecast=worst is not None and worst.effect is not Effect.BARS,
         is_pending=seen.is_pending,
         max_age_s=seen.max_age_s,

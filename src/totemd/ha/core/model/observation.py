@@ -46,6 +46,8 @@ class Observation:
     """Whether the runner cannot look, after it last saw the service present."""
     max_age_s: int = 0
     """The age at which the runner would have made it unknown; 0 if it follows events, or the bound is not known."""
+    is_pinned_here: bool = False
+    """Whether the activity is unknown only because of a payload that pins the service to this node (OWN-42)."""
 
     @property
     def is_absent(self) -> bool:
@@ -56,9 +58,14 @@ class Observation:
         return self.activity is Activity.PRESENT
 
     @property
+    def is_unobserved(self) -> bool:
+        """Whether the activity is unknown in a way that bars a start on this node."""
+        return self.activity is Activity.UNKNOWN and not self.is_pinned_here
+
+    @property
     def suggests_copy(self) -> bool:
-        """Whether a start on another node could be a second copy."""
-        return not self.is_absent and not self.has_lapsed
+        """Whether a start on another node could be a second copy, and no pin prevents that start."""
+        return not (self.is_absent or self.has_lapsed or self.is_pinned_here)
 
     @property
     def is_only_suspected(self) -> bool:
@@ -92,7 +99,7 @@ class Observation:
         """Why this node must not even try a start."""
         if barring := bar_among(self.conditions):
             return barring
-        if self.activity is Activity.UNKNOWN:
+        if self.is_unobserved:
             return Condition(UNOBSERVED, "", self.evidence, Effect.BARS, is_certain=False)
         return None
 
@@ -116,6 +123,12 @@ def maybe_present(evidence: str) -> Observation:
     """The part was asked whether it is active, and gave no usable answer."""
     assert evidence
     return Observation(Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX])
+
+
+def pinned_here(evidence: str) -> Observation:
+    """The part may be active. A start here would add no second copy, and the pin keeps the other nodes from one."""
+    assert evidence
+    return Observation(Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX], is_pinned_here=True)
 
 
 def unseen(evidence: str, last: Observation) -> Observation:
@@ -169,8 +182,9 @@ def combine(*parts: Observation) -> Observation:
         most_active.has_lapsed,
         most_active.was_present,
         max_age_s,
+        most_active.is_pinned_here,
     )
 
 
 def _activity_rank(part: Observation) -> tuple[bool, ...]:
-    return part.is_present, part.suggests_copy, not part.is_absent
+    return part.is_present, part.suggests_copy, part.is_unobserved, not part.is_absent

@@ -48,6 +48,8 @@ class Finding:
         self.suspected = set(case.suspected)
         self.unconfirmed: list[Guest] = []
         """The running guests that may be the unit's, and bar a start."""
+        self.running_suspects: list[Guest] = []
+        """The running guests that are suspected, whether or not they are proposed."""
         self.has_idle_payload = False
         """Whether something that is proposed exists here, and no boot would start it."""
         self.is_certain = True
@@ -100,6 +102,8 @@ class Finding:
             self._suspect(heirs)
             self._forget(guests.values())
         self.suspected -= self.confirmed
+        running = (guest for guest in guests.values() if guest.is_active)
+        self.running_suspects = [guest for guest in running if not self.suspected.isdisjoint(names_of(guest))]
 
     def _judge(self, guest: Guest, evidence: Evidence) -> None:
         names = names_of(guest)

@@ -12,7 +12,7 @@ import trio
 
 from totemd.errors import printable
 from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.observation import CLEAR, Observation, combine, maybe_present, unable
+from totemd.ha.core.model.observation import CLEAR, Observation, combine, maybe_present, pinned_here, unable
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.warning_kinds import UNGUARDED
@@ -64,7 +64,8 @@ def unguarded(unit: str, cause: str) -> Condition:
 
 
 def _about_unconfirmed(guest: Guest) -> str:
-    return printable(f"{guest} is running, and may be the service's: stop it, or name the payload with --payload")
+    option = f"--payload {shlex.quote(str(names_of(guest)[0]))}"
+    return printable(f"{guest} is running, and may be the service's: stop it, or name all payloads, as in {option}")
 
 
 def _about_suspects(suspects: Collection[PayloadName], confirmed: Collection[PayloadName]) -> str:
@@ -549,10 +550,9 @@ class Supervised(ServiceSource):
         for name, member in self._claimants.items():
             is_up = self._is_up(name)
             proposal = member.proposal
-            suspected = member.suspected if self._has_lasting_cause(member) else ()
             causes = [self._failure]
             if not self._named:
-                causes.append(_doubt(member.case(is_up=is_up), suspected, member.confirmed))
+                causes.append(_doubt(member.case(is_up=is_up), member.suspected, member.confirmed))
             if name in self.tracker.listing.shared:
                 causes.append(_SHARED)
             if is_up and member.phase is _Phase.SEEN and not member.confirmed:
@@ -604,12 +604,25 @@ class Supervised(ServiceSource):
             member.has_missed = not member.has_matched and time.monotonic() > member.up_since + OTHER_DELAY_S
 
     def suspicion(self) -> Observation:
-        """Return the doubt that proposed guests, as last seen, cast on a stopped service.
+        """Return the doubt that proposed or suspected guests, as last seen, cast on a stopped service.
 
         `observe` leaves it out, because a failed stop could reset the host for somebody else's container.
         """
-        findings = (member.finding for member in self._claimants.values() if member.finding)
-        return combine(*(maybe_present(_about_unconfirmed(guest)) for one in findings for guest in one.unconfirmed))
+        return combine(*(doubt for member in self._claimants.values() for doubt in self._doubts_about(member)))
+
+    def _doubts_about(self, member: _Member) -> Iterator[Observation]:
+        if member.finding is None:
+            return
+        # The pin for a start can end before the other nodes have heard of a doubt.
+        is_pinned = member.unit.name in self._pinned_by and not member.is_pinned_for_start
+        # A start would add a second unnamed container, or accept one that has started without its disk.
+        may_start = is_pinned and not (member.proposal.has_unnamed or self._scope.storage)
+        for guest in member.finding.unconfirmed:
+            evidence = _about_unconfirmed(guest)
+            yield pinned_here(evidence) if may_start else maybe_present(evidence)
+        if is_pinned:
+            for guest in member.finding.running_suspects:
+                yield pinned_here(_about_unconfirmed(guest))
 
     # Ending
 
