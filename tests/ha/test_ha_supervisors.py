@@ -397,6 +397,19 @@ def test_a_later_start_of_compose_is_pinned_unless_it_adds_nothing_that_may_retu
     assert bool(supervised.unrecorded_pins()) == is_pinned
 
 
+def test_the_pin_outlasts_a_failed_start_that_has_left_an_unconfirmed_container(host):
+    supervised = host.manage(unit_of("docker start web"))
+    supervised.begin_start([UNIT])
+    # dockerd is about to restart it, so it has no process to confirm.
+    config = host.container("web")
+    trio.run(supervised.end_start)
+    assert not guards.read_claims()
+    assert not report_of(supervised).lifts_pin
+    config.unlink()
+    look(supervised)
+    assert report_of(supervised).lifts_pin
+
+
 @pytest.mark.parametrize("policy", ["always", "no"])
 def test_an_upgrade_pins_the_service_if_a_running_container_that_may_return_loses_its_guard(host, policy):
     host.start = START

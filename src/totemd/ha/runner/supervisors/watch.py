@@ -520,11 +520,12 @@ class Supervised(ServiceSource):
         if member is None:
             return unit
         may_return = member.phase is _Phase.OPENING or self._has_lasting_cause(member)
+        has_remains = bool(member.finding and member.finding.unconfirmed)
         return replace(
             unit,
             escapes=unit.escapes or bool(member.named),
             may_return=may_return,
-            lifts_pin=member.is_pinned_for_start and not may_return,
+            lifts_pin=member.is_pinned_for_start and not (may_return or has_remains),
             payloads=tuple(sorted(member.payloads, key=lambda one: (one.name, one.is_confirmed))),
         )
 
