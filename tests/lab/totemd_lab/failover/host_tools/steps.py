@@ -93,9 +93,9 @@ class Episode:
         self._judge.command(f"{self._add_command()} {options}")
         self._is_added = True
 
-    def _settle_and_unpin(self, latecomer: str = "") -> None:
+    def _settle_and_unpin(self, latecomer: str = "", *, was_interrupted: bool = False) -> None:
         """If totemd keeps the service on its node for lack of a name, try that pin, and then follow the advice."""
-        if not self._may_be_pinned(latecomer):
+        if not (was_interrupted or self._may_be_pinned(latecomer)):
             self._judge.settle()
             return
         with self._judge.pin_allowed():
@@ -168,7 +168,8 @@ class Episode:
             raise Violation("not running", f"{self._workload.name} does not start")
         with self._judge.pin_allowed():
             self._outage(self._judge.hosts()[0])
-        self._settle_and_unpin()
+        # A payload that the boot has started ran before its unit, and cannot be confirmed.
+        self._settle_and_unpin(was_interrupted=True)
 
     @property
     def _engine(self) -> Engine:
