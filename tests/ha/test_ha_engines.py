@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import threading
 import time
 from contextlib import ExitStack
 
@@ -354,7 +355,15 @@ def test_a_stop_waits_for_podman_to_identify_a_container_and_then_ends_it(host, 
     assert other.poll() is None
 
 
+def test_a_stop_waits_for_a_frozen_dockerd_although_the_killed_process_ends_late(frozen_docker, monkeypatch):
+    kill = engines.cgroups.kill_processes
+    monkeypatch.setattr(engines.cgroups, "kill_processes", lambda pids: threading.Timer(0.3, kill, [pids]).start())
+    warnings = stop_with(frozen_docker, lambda systemd: setattr(systemd, "is_going_down", True))
+    assert warnings == ["silent-engine:docker"]
+
+
 def test_a_stop_does_not_wait_for_a_process_that_survives_the_kill(frozen_docker, monkeypatch):
+    monkeypatch.setattr(tracker, "EXIT_S", 0.1)
     monkeypatch.setattr(engines, "kill", lambda _: None)
     assert stop_with(frozen_docker, lambda _: None) == []
     assert observe(frozen_docker).is_present

@@ -56,6 +56,11 @@ class Guest(NamedTuple):
     """A container's full id, or a running guest's UUID."""
     trace: Trace = Trace()
 
+    @property
+    def has_process(self) -> bool:
+        """Whether the kernel shows anything of it."""
+        return bool(self.pid) or self.trace != Trace()
+
     def __str__(self) -> str:
         kind = "guest" if self.supervisor is Supervisor.LIBVIRT else "container"
         return f"the {self.supervisor} {kind} {self.name}"

@@ -6,7 +6,6 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
-from totemd.ha.runner.supervisors.podman_store import Trace
 
 
 def covered(claims: Iterable[Claim], guest: Guest) -> bool:
@@ -64,7 +63,7 @@ class Listing:
     def awaited(self, unit: str) -> set[Supervisor]:
         """Return the supervisors whose answer is all that the proof of a unit's stop still lacks."""
         guests = [guest for guest, name in self.active().items() if name == unit]
-        if any(guest.pid or guest.trace != Trace() for guest in guests):
+        if any(guest.has_process for guest in guests):
             return set()
         awaited = {guest.supervisor for guest in guests}
         if self.may_resume:

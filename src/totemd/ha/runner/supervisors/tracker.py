@@ -23,6 +23,8 @@ READ_S: Final = 30.0
 """How long the units' files, or the supervisors' state, may take to read."""
 STRAY_WAIT_S: Final = 10.0
 """How long a copy that the cluster has not started gets for a clean stop."""
+EXIT_S: Final = 3.0
+"""How long a killed guest's processes may take to end."""
 _EXIT_POLL_S: Final = 0.2
 _ENGINE_POLL_S: Final = 1.0
 _COMMANDS_MAX: Final = 16
@@ -131,6 +133,10 @@ class Tracker:
             with trio.move_on_after(patience_s):
                 await self._stop_cleanly(unit, guests, patience_s)
             await self._kill(await self._active_of(unit))
+            # Until a killed process has ended, it would pass for one that no kill can end.
+            with trio.move_on_after(EXIT_S):
+                while any(guest.has_process for guest in await self._active_of(unit)):
+                    await trio.sleep(_EXIT_POLL_S)
 
     async def wait_for_engines(self, unit: str, may_go_on: Callable[[], Awaitable[bool]]) -> bool:
         """After `stop`, wait while only a supervisor's silence keeps it from being proven. Return whether it did."""
