@@ -1105,6 +1105,8 @@ MOVED_NAMES = {
         "ha.runner.deadman": "HANG_S",
         "ha.runner.notes": "NOTE_TIMEOUT_S",
     },
+    "ha.runner.supervisors.claims": {"ha.runner.supervisors.proposals": "may_hand_over"},
+    "ha.runner.supervisors.watch": {"ha.runner.supervisors.tracker": "STRAY_WAIT_S"},
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {
         "ha.runner.activation.stopping": "KILL_AGAIN_S",
