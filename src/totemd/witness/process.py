@@ -25,6 +25,8 @@ from totemd.witness.server import Server, listen, prepare_logins
 from totemd.witness.storage import Storage
 
 CERTIFICATE_FILE: Final = "certificate.pem"
+_SIGNAL_CHECK_S = 5.0
+"""A signal that arrives just before a wait does not interrupt it, so each wait has this limit."""
 
 
 def serve(arguments: Namespace) -> int:
@@ -65,8 +67,9 @@ def _accept(
 ) -> None:
     """Accept connections from nodes and from local commands until interrupted."""
     watchdog_s = watchdog_period_s()
+    timeout_s = min(watchdog_s / WATCHDOG_SHARE, _SIGNAL_CHECK_S) if watchdog_s else _SIGNAL_CHECK_S
     while True:
-        readable, _, _ = select.select([listener, control], [], [], watchdog_s and watchdog_s / WATCHDOG_SHARE)
+        readable, _, _ = select.select([listener, control], [], [], timeout_s)
         if listener in readable:
             server.accept(listener)
         if control in readable:
