@@ -1106,7 +1106,11 @@ MOVED_NAMES = {
         "ha.runner.notes": "NOTE_TIMEOUT_S",
     },
     "ha.runner.supervisors.claims": {"ha.runner.supervisors.proposals": "may_hand_over"},
-    "ha.runner.supervisors.watch": {"ha.runner.supervisors.tracker": "STRAY_WAIT_S"},
+    "ha.runner.supervisors.watch": {
+        "ha.runner.supervisors.doubts": "unguarded",
+        "ha.runner.supervisors.preview": "Preview",
+        "ha.runner.supervisors.tracker": "STRAY_WAIT_S",
+    },
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {
         "ha.runner.activation.stopping": "KILL_AGAIN_S",

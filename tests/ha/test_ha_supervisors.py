@@ -24,6 +24,7 @@ from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.supervisors import commands, engines, guards, survey, watch
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.confirmation import Start
+from totemd.ha.runner.supervisors.preview import Preview
 from totemd.ha.runner.supervisors.proposals import propose
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.workload import SystemdWorkload
@@ -352,7 +353,7 @@ def test_a_proposed_container_that_the_unit_has_not_started_bars_a_start_but_fai
     assert not report_of(supervised).may_return
     assert not guards.read_claims()
     for start, stopped, barring in ((START, [], ["docker:web"]), (Start(1, 9), ["docker:web"], [])):
-        preview = watch.Preview(scope_with(unit), (), {UNIT: start})
+        preview = Preview(scope_with(unit), (), {UNIT: start})
         assert (preview.stopped, preview.barring) == (stopped, barring)
         assert bool(preview.returning) == bool(barring)
 
@@ -512,13 +513,13 @@ def test_what_cannot_be_proposed_is_a_warning_and_no_claim(host, command, proper
     assert advice in warnings_of(supervised)
     assert report_of(supervised).may_return == may_return
     assert not guards.read_claims()
-    assert bool(watch.Preview(scope_with(unit), (), {}).returning) == may_return
+    assert bool(Preview(scope_with(unit), (), {}).returning) == may_return
 
 
 def test_what_a_unit_starts_early_and_stops_is_its_payload(host):
     host.run("web", MEANWHILE)
     unit = unit_of("docker wait web", ExecStartPre="docker start web", ExecStop="docker stop web")
-    preview = watch.Preview(scope_with(unit), (), {UNIT: START})
+    preview = Preview(scope_with(unit), (), {UNIT: START})
     assert preview.active == [UNIT]
     assert preview.through_helpers == {UNIT}
 

@@ -21,7 +21,8 @@ from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
-from totemd.ha.runner.supervisors.watch import NAMED, Preview, last_start
+from totemd.ha.runner.supervisors.preview import Preview
+from totemd.ha.runner.supervisors.watch import NAMED, last_start
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.threads import in_thread

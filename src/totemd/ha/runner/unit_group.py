@@ -23,7 +23,8 @@ from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.patience import Patience
 from totemd.ha.runner.scope import Role, Scope
-from totemd.ha.runner.supervisors.watch import Supervised, unguarded
+from totemd.ha.runner.supervisors.doubts import unguarded
+from totemd.ha.runner.supervisors.watch import Supervised
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers

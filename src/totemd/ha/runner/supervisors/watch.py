@@ -1,37 +1,30 @@
 """Confirms and guards the containers and guests that one service's units hand to another supervisor (OWN-42)."""
 
-import shlex
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from enum import Enum, auto
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.errors import printable
 from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.observation import CLEAR, Observation, combine, maybe_present, pinned_here, unable
+from totemd.ha.core.model.observation import CLEAR, Observation, combine, unable
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
-from totemd.ha.core.model.warning_kinds import UNGUARDED
-from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.supervisors import guards
 from totemd.ha.runner.supervisors.claims import claims_of
 from totemd.ha.runner.supervisors.confirmation import OTHER_DELAY_S, PROPOSED_DELAY_S, Start
-from totemd.ha.runner.supervisors.engines import Guest
-from totemd.ha.runner.supervisors.listing import covered, has_started, list_covered
-from totemd.ha.runner.supervisors.proposals import NAME_IT, Proposal, may_hand_over, propose
+from totemd.ha.runner.supervisors.doubts import about_unconfirmed, doubts_about, unguarded, warning_cause
+from totemd.ha.runner.supervisors.listing import covered, has_started
+from totemd.ha.runner.supervisors.member import Member, Phase, units_for_named
+from totemd.ha.runner.supervisors.proposals import Proposal, may_hand_over, propose
 from totemd.ha.runner.supervisors.survey import (
     Case,
-    Finding,
     ask_compose,
     has_any_engine_run,
-    names_of,
-    parse_all,
     survey,
 )
 from totemd.ha.runner.supervisors.tracker import READ_S, Tracker
@@ -47,40 +40,7 @@ STARTING_POLL_S: Final = 1.0
 """The pause between looks while the service is pinned for a start."""
 
 _RESTARTERS: Final = ("docker.service", "podman-restart.service")
-_NOT_FOUND: Final = (
-    f"the container or guest that it names is not on this host: {NAME_IT}; "
-    "docker's data-root belongs in /etc/docker/daemon.json"
-)
-_NAMED_NOT_FOUND: Final = "nothing that --payload names is on this host: correct the setting"
-_OPAQUE: Final = f"it uses docker, podman or libvirt, but does not tell for what: {NAME_IT}"
-_SHARED: Final = "another service starts the same container or guest: give each service its own"
 NAMED: Final = "--payload names it"
-
-
-def unguarded(unit: str, cause: str) -> Condition:
-    """Return the warning about a payload that cannot be observed. Fencing does not lift it."""
-    text = f"a second copy of what {unit} starts, as after a reboot, would go unnoticed even with fencing, because "
-    return Condition(UNGUARDED, unit, text + printable(cause))
-
-
-def _about_unconfirmed(guest: Guest) -> str:
-    option = f"--payload {shlex.quote(str(names_of(guest)[0]))}"
-    return printable(f"{guest} is running, and may be the service's: stop it, or name all payloads, as in {option}")
-
-
-def _about_suspects(suspects: Collection[PayloadName], confirmed: Collection[PayloadName]) -> str:
-    # The setting replaces all that is confirmed.
-    options = " ".join(f"--payload {shlex.quote(text)}" for text in sorted(map(str, {*suspects, *confirmed})))
-    listed = ", ".join(sorted(map(str, suspects)))
-    return f"totemd cannot confirm that it starts {listed}; if it does, set {options}"
-
-
-def units_for_named(scope: Scope) -> list[Unit]:
-    """Return the members that stand for named payloads, which stop after the last of them."""
-    members = [unit for unit in scope.stop_order() if not unit.is_template]
-    services = [unit for unit in members if unit.kind == "service" and unit.name not in scope.storage]
-    likely = [unit for unit in services if unit.handover]
-    return likely or services or members[:1]
 
 
 async def last_start(systemd: Systemd, name: str) -> Start | None:
@@ -101,157 +61,6 @@ async def last_start(systemd: Systemd, name: str) -> Start | None:
     return Start(began_s, ended_s, min((end_s for end_s in exits if end_s >= began_s), default=inf))
 
 
-class Preview:
-    """What a proposed service's units have handed over on this host. Blocks, and raises OSError and OperatorError."""
-
-    def __init__(self, scope: Scope, named: Collection[PayloadName], starts: Mapping[str, Start | None]) -> None:
-        """`starts` has the units that are active."""
-        self.warnings: list[Condition] = []
-        self.returning: set[str] = set()
-        """See `ManagedUnit.may_return`."""
-        self.through_helpers: set[str] = set()
-        """The units that hand over only in ExecStartPre= or ExecStartPost=."""
-        self.escaping: set[str] = set()
-        """The units that stand for the named payloads."""
-        self.active: list[str] = []
-        self.stopped: list[str] = []
-        """The running containers and guests that would be stopped if another node had the service."""
-        self.barring: list[str] = []
-        """Those that are only proposed."""
-        members = [member.unit for member in scope.members.values() if not member.unit.is_template]
-        for unit in units_for_named(scope) if named else filter(may_hand_over, members):
-            proposal = Proposal(unit) if named else propose(unit)
-            ask_compose([proposal])
-            case = Case(unit.name, proposal, frozenset({*named, *proposal.named}))
-            case = replace(case, is_up=unit.name in starts, start=starts.get(unit.name), is_new_start=True)
-            self._add(unit, case, Finding(case, guards.read_claims()))
-            if named:
-                self.escaping.add(unit.name)
-            if escapes.is_only_through_helpers(unit):
-                self.through_helpers.add(unit.name)
-
-    def describe(self, unit: ManagedUnit) -> ManagedUnit:
-        return replace(unit, escapes=unit.escapes or unit.name in self.escaping, may_return=unit.name in self.returning)
-
-    def _add(self, unit: Unit, case: Case, finding: Finding) -> None:
-        if cause := _doubt(case, finding.suspected, finding.confirmed):
-            self.warnings.append(unguarded(unit.name, cause))
-        if case.proposal.why_returning or finding.suspected:
-            self.returning.add(unit.name)
-        running = [guest for guest in list_covered(finding.claims) if guest.is_active]
-        if running:
-            self.active.append(unit.name)
-        self.stopped = sorted({*self.stopped, *(str(name) for guest in running for name in names_of(guest)[-1:])})
-        barring = (guest for guest in finding.unconfirmed if guest not in running)
-        self.barring = sorted({*self.barring, *(str(names_of(guest)[-1]) for guest in barring)})
-
-
-def _doubt(case: Case, suspected: Collection[PayloadName], confirmed: Collection[PayloadName]) -> str:
-    proposal = case.proposal
-    if case.named:
-        return ""
-    if proposal.why_returning:
-        return proposal.why_returning
-    if suspected:
-        return _about_suspects(suspected, confirmed)
-    if proposal.is_opaque and not (confirmed or proposal.missing):
-        return _OPAQUE
-    return proposal.gravest_doubt
-
-
-class _Phase(Enum):
-    """How far the looks at a unit's last start have got."""
-
-    DUE = auto()
-    """Something may have started with it."""
-    OPENING = auto()
-    """Like DUE, and it may start something that has no guard yet. The service is pinned meanwhile."""
-    SEEN = auto()
-
-
-class _Member:
-    """What the runner has learned about one unit."""
-
-    def __init__(self, unit: Unit) -> None:
-        self.unit = unit
-        self.holder = unit.name
-        self.is_read = False
-        """Whether the unit gives a hint of a payload."""
-        self.named: frozenset[PayloadName] = frozenset()
-        self.proposal = Proposal(unit)
-        self.finding: Finding | None = None
-        self.phase = _Phase.DUE
-        self.attempt: Start | None = None
-        """This runner's last start of it, for when systemd has unloaded the unit."""
-        self.is_pinned_for_start = False
-        """Whether the start is the only cause for the pin in the owner record."""
-        self.stored: set[UnitPayload] = set()
-        self.added: set[UnitPayload] = set()
-        self.dropped: set[UnitPayload] = set()
-        """With `added`, the changes that the owner record does not have yet."""
-        self.disowned: set[PayloadName] = set()
-        self.has_matched = False
-        """Whether something that is named has been seen on this host."""
-        self.up_since = inf
-        self.has_missed = False
-        """Whether the unit has been up for a while without that."""
-
-    @property
-    def payloads(self) -> set[UnitPayload]:
-        return (self.stored | self.added) - self.dropped
-
-    def _names(self, *, is_confirmed: bool) -> frozenset[PayloadName]:
-        return frozenset(parse_all(one.name for one in self.payloads if one.is_confirmed == is_confirmed))
-
-    @property
-    def confirmed(self) -> frozenset[PayloadName]:
-        return self._names(is_confirmed=True)
-
-    @property
-    def suspected(self) -> frozenset[PayloadName]:
-        return self._names(is_confirmed=False)
-
-    @property
-    def may_have_claims(self) -> bool:
-        return bool(self.is_read or self.named or self.disowned or self.payloads)
-
-    def take_stored(self, stored: set[UnitPayload]) -> None:
-        self.stored = stored
-        self.added -= stored
-        self.dropped &= stored
-
-    def take_finding(self, case: Case, finding: Finding) -> None:
-        self.finding = finding
-        self.disowned |= case.confirmed - finding.confirmed
-        before = self._entries(case.confirmed, case.suspected)
-        after = self._entries(finding.confirmed, finding.suspected)
-        self.added = ((self.added | (after - before)) - (before - after)) - self.stored
-        self.dropped = ((self.dropped | (before - after)) - (after - before)) & self.stored
-
-    def _entries(self, confirmed: Iterable[PayloadName], suspected: Iterable[PayloadName]) -> set[UnitPayload]:
-        entries = {UnitPayload(self.unit.name, str(name), is_confirmed=True) for name in confirmed}
-        return entries | {UnitPayload(self.unit.name, str(name), is_confirmed=False) for name in suspected}
-
-    def case(self, *, is_up: bool) -> Case:
-        named = self.named | self.proposal.named
-        return Case(self.holder, self.proposal, named, self.confirmed, self.suspected, frozenset(self.disowned), is_up)
-
-    @property
-    def may_confirm(self) -> bool:
-        """Whether its last start may have left something that has yet to be confirmed."""
-        if self.phase is not _Phase.DUE:
-            return self.phase is _Phase.OPENING
-        has_open_question = any(not one.project for one in self.proposal.compositions)
-        return not self.proposal.named and (has_open_question or bool(self.proposal.names - self.confirmed))
-
-    @property
-    def may_start_unguarded(self) -> bool:
-        if self.proposal.named:
-            return False
-        is_unknown = self.is_read and self.proposal.is_opaque and not self.confirmed
-        return is_unknown or self.proposal.may_return_beside(self.confirmed)
-
-
 class Supervised(ServiceSource):
     """The part of a service that docker, podman or libvirt runs. As a source, it keeps the guards up to date."""
 
@@ -269,9 +78,9 @@ class Supervised(ServiceSource):
         self._named: frozenset[PayloadName] = frozenset()
         self._stored: Collection[UnitPayload] = ()
         self._pinned_by: Collection[str] = ()
-        self._members: dict[str, _Member] = {}
+        self._members: dict[str, Member] = {}
         """In the order of stopping."""
-        self._claimants: dict[str, _Member] = {}
+        self._claimants: dict[str, Member] = {}
         """Those that may have claims."""
         self.tracker = Tracker(changed)
         self._failure = ""
@@ -311,7 +120,7 @@ class Supervised(ServiceSource):
         for_named = {unit.name for unit in units_for_named(scope)} if self._named else set()
         members = {}
         for unit in scope.stop_order():
-            member = self._members.get(unit.name) or _Member(unit)
+            member = self._members.get(unit.name) or Member(unit)
             member.unit = unit
             role = scope.members[unit.name].role
             shares_guard = role < Role.NEEDED and template_of(unit.name) in scope.also_guarded
@@ -325,7 +134,7 @@ class Supervised(ServiceSource):
                 member.has_matched = False
                 member.up_since = inf
                 member.has_missed = False
-                member.phase = _Phase.DUE
+                member.phase = Phase.DUE
             member.take_stored({one for one in self._stored if one.unit == unit.name})
             is_program = unit.kind == "service" and role > Role.ON_DEMAND and not unit.payload
             if is_program or member.may_have_claims:
@@ -343,13 +152,13 @@ class Supervised(ServiceSource):
         return bool(self._claimants or (self._members and service.is_active))
 
     def pause_s(self) -> float:
-        if any(member.phase is _Phase.OPENING for member in self._members.values()):
+        if any(member.phase is Phase.OPENING for member in self._members.values()):
             return STARTING_POLL_S
         return POLL_S if self._concerned() else inf
 
-    def _concerned(self) -> dict[str, _Member]:
+    def _concerned(self) -> dict[str, Member]:
         members = self._members.items()
-        return {name: one for name, one in members if one.may_have_claims or one.phase is not _Phase.SEEN}
+        return {name: one for name, one in members if one.may_have_claims or one.phase is not Phase.SEEN}
 
     async def examine(self, service: Watched) -> list[Condition]:
         with suppress(OSError, MemoryError):
@@ -374,7 +183,7 @@ class Supervised(ServiceSource):
         if not has_any_engine_run():
             for member in self._members.values():
                 if not member.may_have_claims:
-                    member.phase = _Phase.SEEN
+                    member.phase = Phase.SEEN
         members = self._concerned()
         arranged = self._members
         try:
@@ -394,7 +203,7 @@ class Supervised(ServiceSource):
         if self._failure:
             raise OSError(self._failure)
 
-    async def _read(self, members: Mapping[str, _Member], *, rereads: bool) -> None:
+    async def _read(self, members: Mapping[str, Member], *, rereads: bool) -> None:
         def read(unit: Unit, earlier: Proposal) -> Proposal:
             if not rereads and earlier.is_read and earlier.holds_for(unit):
                 return earlier
@@ -411,13 +220,13 @@ class Supervised(ServiceSource):
                     read, member.unit, member.proposal, limiter=self._installer, abandon_on_cancel=True
                 )
 
-    async def _ask(self, members: Mapping[str, _Member]) -> None:
+    async def _ask(self, members: Mapping[str, Member]) -> None:
         proposals = [member.proposal for member in members.values() if member.proposal.questions]
         if proposals:
             with trio.move_on_after(READ_S):
                 await in_thread(ask_compose, proposals, limiter=self._asker, abandon_on_cancel=True)
 
-    async def _look(self, members: Mapping[str, _Member]) -> None:
+    async def _look(self, members: Mapping[str, Member]) -> None:
         began_s = time.monotonic()
         attempts = {name: member.attempt for name, member in members.items()}
         cases = {name: await self._case(member) for name, member in members.items()}
@@ -437,14 +246,14 @@ class Supervised(ServiceSource):
         if self._claimants.keys() != {name for name, member in self._members.items() if member.may_have_claims}:
             self._arrange()
 
-    async def _case(self, member: _Member) -> Case:
+    async def _case(self, member: Member) -> Case:
         name = member.unit.name
         case = member.case(is_up=self._is_up(name))
         if self._named or case.named or member.unit.is_template:
-            member.phase = _Phase.SEEN
+            member.phase = Phase.SEEN
             return replace(case, has_setting=bool(self._named))
         is_open = bool(case.proposal.names - case.confirmed) or (member.unit.has_claims and not case.confirmed)
-        if member.phase is _Phase.SEEN and not (is_open and case.is_up):
+        if member.phase is Phase.SEEN and not (is_open and case.is_up):
             return case
         # A silent systemd must not keep the claims from being installed.
         with suppress(OSError), trio.move_on_after(POLL_S):
@@ -452,24 +261,24 @@ class Supervised(ServiceSource):
             attempt = member.attempt
             if attempt and not (start and start.began_s >= attempt.began_s):
                 start = attempt if attempt.ended_s < inf else None
-            if member.phase is _Phase.SEEN:
+            if member.phase is Phase.SEEN:
                 return replace(case, start=start)
             restarts = [await last_start(self._systemd, unit) for unit in _RESTARTERS] if start else []
             return replace(case, start=start, is_new_start=True, engine_starts=tuple(filter(None, restarts)))
         return case
 
-    def _advance(self, member: _Member, case: Case, looked_s: float) -> None:
+    def _advance(self, member: Member, case: Case, looked_s: float) -> None:
         """End the looks at a start once nothing more can count as having started with it."""
         assert member.finding
         if member.attempt and member.attempt.ended_s == inf:
             return
-        if member.phase is _Phase.OPENING and not member.may_start_unguarded:
-            member.phase = _Phase.DUE
-        awaits_proposed = member.phase is _Phase.OPENING and not member.suspected
+        if member.phase is Phase.OPENING and not member.may_start_unguarded:
+            member.phase = Phase.DUE
+        awaits_proposed = member.phase is Phase.OPENING and not member.suspected
         delay_s = PROPOSED_DELAY_S if awaits_proposed and not case.proposal.is_opaque else OTHER_DELAY_S
         is_over = case.start is None or looked_s > case.start.last_moment_s(delay_s)
         if is_over and member.finding.is_certain:
-            member.phase = _Phase.SEEN
+            member.phase = Phase.SEEN
 
     # Starting
 
@@ -488,17 +297,17 @@ class Supervised(ServiceSource):
         members = [self._members[name] for name in units if name in self._members]
         for member in members:
             if member.proposal.has_unnamed and member.finding and member.finding.unconfirmed:
-                raise OSError(_about_unconfirmed(member.finding.unconfirmed[0]))
+                raise OSError(about_unconfirmed(member.finding.unconfirmed[0]))
         for member in members:
             member.attempt = Start(time.monotonic(), inf)
-            member.phase = _Phase.DUE
+            member.phase = Phase.DUE
             if member.may_start_unguarded and not self._named:
-                member.phase = _Phase.OPENING
+                member.phase = Phase.OPENING
                 member.is_pinned_for_start |= member.unit.name not in self._pinned_by
 
     def unrecorded_pins(self) -> list[str]:
         """Return the units that must not start until the owner record pins the service."""
-        opening = (name for name, member in self._members.items() if member.phase is _Phase.OPENING)
+        opening = (name for name, member in self._members.items() if member.phase is Phase.OPENING)
         return [name for name in opening if name not in self._pinned_by]
 
     async def end_start(self, *, may_ask: bool = True) -> None:
@@ -519,7 +328,7 @@ class Supervised(ServiceSource):
         member = self._members.get(unit.name)
         if member is None:
             return unit
-        may_return = member.phase is _Phase.OPENING or self._has_lasting_cause(member)
+        may_return = member.phase is Phase.OPENING or self._has_lasting_cause(member)
         has_remains = bool(member.finding and member.finding.unconfirmed)
         return replace(
             unit,
@@ -533,39 +342,19 @@ class Supervised(ServiceSource):
     def named_units(self) -> list[str]:
         return [name for name, member in self._members.items() if member.named]
 
-    def _has_lasting_cause(self, member: _Member) -> bool:
+    def _has_lasting_cause(self, member: Member) -> bool:
         is_here = self._is_up(member.unit.name) or member.attempt is not None
         is_suspected = is_here and bool(member.suspected) and not self._named
-        return bool(member.proposal.why_returning) or is_suspected or self._is_lost(member)
-
-    def _is_lost(self, member: _Member) -> bool:
-        """Return whether a unit is up, but its payload is somewhere that neither the runner nor a guard can see."""
-        if member.phase is not _Phase.SEEN or not self._is_up(member.unit.name) or member.finding is None:
-            return False
-        if member.named or member.proposal.named:
-            return member.has_missed
-        is_found = member.confirmed or member.finding.has_idle_payload or member.finding.claims
-        return not is_found and member.proposal.may_return_beside(())
+        return (
+            bool(member.proposal.why_returning) or is_suspected or member.is_lost(is_up=self._is_up(member.unit.name))
+        )
 
     def _review(self) -> Iterator[Condition]:
         for name, member in self._claimants.items():
             is_up = self._is_up(name)
-            proposal = member.proposal
-            causes = [self._failure]
-            if not self._named:
-                causes.append(_doubt(member.case(is_up=is_up), member.suspected, member.confirmed))
-            if name in self.tracker.listing.shared:
-                causes.append(_SHARED)
-            if is_up and member.phase is _Phase.SEEN and not member.confirmed:
-                if proposal.missing and member.unit.handover:
-                    causes.append(f"{proposal.missing[0]} cannot be read")
-                causes += (f"{one.failure}: {NAME_IT}" for one in proposal.compositions if one.failure)
-            if is_up and member.finding and member.finding.unconfirmed:
-                unconfirmed = {names_of(guest)[0] for guest in member.finding.unconfirmed}
-                causes.append(_about_suspects(unconfirmed, member.confirmed))
-            if self._is_lost(member):
-                causes.append(_NAMED_NOT_FOUND if member.named else _NOT_FOUND)
-            if cause := next(filter(None, causes), ""):
+            is_shared = name in self.tracker.listing.shared
+            cause = warning_cause(member, is_up=is_up, has_setting=bool(self._named), is_shared=is_shared)
+            if cause := self._failure or cause:
                 yield unguarded(name, cause)
 
     def sees_all_of(self, unit: str) -> bool:
@@ -576,7 +365,7 @@ class Supervised(ServiceSource):
         if member.named:
             return member.has_matched or not (member.has_missed or member.attempt)
         proposal = member.proposal
-        if proposal.doubts or proposal.does_more or member.suspected or member.phase is _Phase.OPENING:
+        if proposal.doubts or proposal.does_more or member.suspected or member.phase is Phase.OPENING:
             return False
         return bool(member.confirmed) and not (member.finding and member.finding.unconfirmed)
 
@@ -609,21 +398,10 @@ class Supervised(ServiceSource):
 
         `observe` leaves it out, because a failed stop could reset the host for somebody else's container.
         """
-        return combine(*(doubt for member in self._claimants.values() for doubt in self._doubts_about(member)))
-
-    def _doubts_about(self, member: _Member) -> Iterator[Observation]:
-        if member.finding is None:
-            return
-        # The pin for a start can end before the other nodes have heard of a doubt.
-        is_pinned = member.unit.name in self._pinned_by and not member.is_pinned_for_start
-        # A start would add a second unnamed container, or accept one that has started without its disk.
-        may_start = is_pinned and not (member.proposal.has_unnamed or self._scope.storage)
-        for guest in member.finding.unconfirmed:
-            evidence = _about_unconfirmed(guest)
-            yield pinned_here(evidence) if may_start else maybe_present(evidence)
-        if is_pinned:
-            for guest in member.finding.running_suspects:
-                yield pinned_here(_about_unconfirmed(guest))
+        doubts: list[Observation] = []
+        for member in self._claimants.values():
+            doubts += doubts_about(member, self._pinned_by, has_storage=bool(self._scope.storage))
+        return combine(*doubts)
 
     # Ending
 
@@ -631,7 +409,7 @@ class Supervised(ServiceSource):
         """Stop what a unit has left running, and kill it if that takes too long. Raises OSError."""
         member = self._members.get(unit)
         # The stop may have interrupted the start.
-        if member and member.phase is not _Phase.SEEN:
+        if member and member.phase is not Phase.SEEN:
             with trio.move_on_after(POLL_S):
                 await self.end_start(may_ask=False)
         await self.tracker.stop(unit, patience_s)
