@@ -217,6 +217,13 @@ class OwnerRecord:
             migration=self.migration,
         )
 
+    def for_backup(self) -> "OwnerRecord | None":
+        """Return a released record with only the pin and the payloads, or None if there are none (OWN-42)."""
+        if not (self.pinned_by or self.payloads):
+            return None
+        released = OwnerRecord(Contender("", self.owner.nodeid), self.terms, reason="restored from a backup")
+        return replace(released, pinned_to=self.pinned_to, pinned_by=self.pinned_by, payloads=self.payloads)
+
     def has_ended(self, ended: Mapping[str, int]) -> bool:
         """Return whether the owner has given up this record. `ended` has the last ended tenure by instance (OWN-10)."""
         return 0 < self.tenure <= ended.get(self.owner.instance, 0)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import IO, Annotated, Any, Final
 
 from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
+from totemd.admin.disasters.saved_payloads import saved_records
 from totemd.admin.errors import CommandError
 from totemd.admin.files.secret_files import about_withheld, holds_secret, withheld_paths
 from totemd.admin.files.staging import is_staged
@@ -24,7 +25,7 @@ from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
 from totemd.errors import ConfigError, MachineError
 from totemd.files.core.tree import Limits
-from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, is_runtime_state
+from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, OWNERS, is_runtime_state
 from totemd.host.state import read_file
 from totemd.host.web.settings import KEY
 from totemd.record import record, replace
@@ -127,13 +128,17 @@ class Snapshot:
 
         def saved() -> Iterator[FileEntry]:
             nonlocal count, size, services, private, has_devices
+            owners = []
             for entry in progress.count("saved", self._entries, self._count):
                 has_devices |= entry.path.startswith(f"{FENCE_DEVICES}/")
+                if f"{entry.path}/".startswith(f"{OWNERS}/"):
+                    owners.append(entry)
                 if not (entry.lease or is_staged(entry.path) or is_runtime_state(entry.path)):
                     count, size = count + (entry.path != "/"), size + entry.size
                     services += entry.path.startswith(f"{DEFINITIONS}/")
                     private += holds_secret(entry)
                     yield entry
+            yield from saved_records(owners)
 
         manifest = self.manifest
         write_backup(out, manifest, saved())

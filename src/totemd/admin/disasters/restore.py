@@ -17,6 +17,7 @@ from totemd.admin import replica_setup
 from totemd.admin.addresses import own_addresses
 from totemd.admin.disasters.backup_file import Backup, Manifest, SavedNode
 from totemd.admin.disasters.old_hosts import probe
+from totemd.admin.disasters.saved_payloads import restore_records
 from totemd.admin.errors import CommandError
 from totemd.admin.files.checks import Usage, check_items
 from totemd.admin.files.sources import Item
@@ -232,6 +233,7 @@ class Restore:
         files.set_limits(file_bytes=limits.file_bytes, total_bytes=limits.total_bytes, entries=limits.entries)
         _bar_drbd_disks(self.items, files_socket)
         uploader = Uploader(files, self._progress)
+        restore_records(self._backup.items, files)
         present = {entry.path: entry for entry in (files.stat("/"), *files.list("/", whole=True))}
         wanted = {path_of("/", item.names): item for item in self.items}
         services = {path: item for path, item in wanted.items() if f"{path}/".startswith(f"{SERVICES}/")}

@@ -88,6 +88,8 @@ def _for_client(
     match step:
         case Put() | Remove() if is_live and _is_service_operation(earlier):
             is_allowed = _is_due(tree, step, names, is_token=is_token)
+        case Put() if names[:-1] == split(OWNERS) and is_unused and not is_token:
+            is_allowed = _is_restored_record(step)
         case Put() | MakeLink():
             is_allowed = not is_live
         case MakeDirectory(_, _, rights):
@@ -160,6 +162,14 @@ def _is_due(tree: Tree, step: Put | Remove, names: Names, *, is_token: bool) -> 
         return new.owner.instance == RESERVED
     # A takeover, for which root on a node vouches that the owner is off.
     return not is_token and new.owner == replace(held.owner, instance="")
+
+
+def _is_restored_record(step: Put) -> bool:
+    """Return whether `step` creates a record that only `cluster restore` writes. It lets nobody run the service."""
+    new = _record(step.data)
+    if new is None or step.if_version != 0 or step.lock or _exposes(step.rights.owner, step.rights.mode):
+        return False
+    return new == new.for_backup()
 
 
 def _record(data: bytes) -> OwnerRecord | None:
