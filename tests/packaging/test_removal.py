@@ -9,6 +9,10 @@ import pytest
 
 from totemd.firewall import fallback, nftables_unit, node
 from totemd.ha import host_files
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.service_file.writing import export
+from totemd.ha.settings import BLANK
+from totemd.record import replace
 
 LIBRARY = Path(__file__).parents[2] / "packaging/removal.sh"
 MOUNT = r"srv-my\x2ddata.mount"
@@ -97,6 +101,34 @@ def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_
     (tmp_path / LIBRARY.name).write_text("check_daemon_unused() { false; }\nreplaces_corosync() { true; }\n")
     text = f"VERSION 2\nAPT::Architecture=amd64\n\n{plan}\nvim 1 < 2 **CONFIGURE**\n"
     assert subprocess.run([hook], input=text, text=True, check=False).returncode == is_checked
+
+
+@pytest.mark.parametrize(
+    ("version", "payloads", "has_claims", "is_refused"),
+    [
+        ("0.5.0", ("docker:shop",), False, True),
+        ("0.5.0", (), True, False),
+        ("0.5.0", None, True, True),
+        ("0.5.0", None, False, False),
+        ("0.6.0~dev0", ("docker:shop",), True, False),
+        ("0.10.0", ("docker:shop",), True, False),
+    ],
+)
+def test_apt_refuses_a_release_that_ignores_named_payloads(tmp_path, version, payloads, has_claims, is_refused):
+    """With `payloads` None, the store does not answer."""
+    hook = tmp_path / "check"
+    hook.write_text((LIBRARY.with_name("deb") / "apt/check").read_text().replace(str(host_files.CLAIMS), "claims"))
+    shutil.copy(LIBRARY, tmp_path)
+    if has_claims:
+        host_files.update(tmp_path / "claims/shop.service", "docker\tshop\n")
+    if payloads is not None:
+        definition = replace(BLANK, resources=Resources(("shop.service",)), payloads=payloads)
+        (tmp_path / "exported").write_text(export({"shop": definition}, {}))
+    host_files.update(tmp_path / "totemctl", "#!/bin/sh\ncat exported\n", executable=True)
+    plan = f"VERSION 2\n\ntotemd 0.6.0 > {version} /root/totemd.deb\n"
+    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
+    done = subprocess.run(["sh", hook], input=plan, text=True, cwd=tmp_path, env=environment, check=False)
+    assert done.returncode == is_refused
 
 
 def test_apt_obeys_the_hook_but_works_without_it(tmp_path):
