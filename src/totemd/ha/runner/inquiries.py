@@ -16,6 +16,7 @@ from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
+from totemd.client.versions import version_in
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.model.definitions import Definition
@@ -26,6 +27,7 @@ from totemd.ha.logs import encode_log, log_steps
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ids import NodeId
 from totemd.record import replace
+from totemd.releases import ClusterVersion
 from totemd.services.questions.topics import (
     ASSESS,
     RECEIVER,
@@ -75,6 +77,11 @@ class Inquiries:
     def busy(self) -> bool:
         """Whether the daemon has an open inquiry, or expects another."""
         return os.access(Path(socket_path(self._daemon_socket)).with_name(WANTED_FLAG), os.F_OK)
+
+    async def cluster_version(self) -> ClusterVersion:
+        """Ask the daemon, which also knows the nodes whose runners have yet to start. Raises TotemdClientError."""
+        async with open_client(self._daemon_socket, name="inquiries") as daemon:
+            return version_in(await daemon.status())
 
     def publish_log(self, name: str, lines: Sequence[str]) -> None:
         """Store the log lines of a failure of the service `name`, in the background."""

@@ -364,7 +364,9 @@ class RunnerProcess:
         resources, current = definition.resources, self._runner.services.get(name)
         known = current.definition.resources.addresses if current else ()
         try:
-            units = await review.assess(self._inventory, name, definition, inquiry.beside)
+            units = await review.assess(
+                self._inventory, name, definition, inquiry.beside, self._inquiries.cluster_version
+            )
         except OSError as error:
             units = Assessment(problem=f"cannot examine the units: {error}")
         addresses = await self._network.assess(resources.addresses, resources.interface, known)

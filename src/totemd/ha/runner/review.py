@@ -1,6 +1,6 @@
 """Judges whether a service's units suit failover, and what a proposed definition would do to this host."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import urlsplit
@@ -27,10 +27,13 @@ from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
+from totemd.releases import WITNESS_ID, ClusterVersion, Release
 
 PROBE_S: Final = 20.0
 TRIAL_S: Final = 5.0
 """The longest timeout of a followed check during an inquiry."""
+CONFIRMS_SINCE: Final = Release(0, 6)
+"""The first release whose owners confirm payloads (OWN-42)."""
 
 
 def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Condition]:
@@ -84,7 +87,11 @@ def weigh_obstacles(probed: Mapping[str, Observation]) -> tuple[str, list[Condit
 
 
 async def assess(
-    inventory: Inventory, name: str, definition: Definition, beside: Collection[Neighbour] = ()
+    inventory: Inventory,
+    name: str,
+    definition: Definition,
+    beside: Collection[Neighbour],
+    cluster_version: Callable[[], Awaitable[ClusterVersion]],
 ) -> Assessment:
     """Work out what managing a definition's units would do here, without changing anything. Raises OSError."""
     systemd, has_watchdog = inventory.systemd, bool(definition.terms.watchdog_s)
@@ -140,6 +147,8 @@ async def assess(
     tolerated = {f"{ESCAPES}:{unit_name}" for unit_name in handed_over.through_helpers}
     refusable = (caveat for caveat in warnings.values() if caveat.id not in tolerated)
     hazards = [caveat.text for caveat in refusable if caveat.kind in unsafe]
+    if handed_over.awaiting_guard:
+        hazards += _unconfirmable(handed_over.awaiting_guard, definition, await cluster_version())
     managed = map(handed_over.describe, scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
@@ -159,6 +168,18 @@ async def assess(
         dependents=tuple(unit.name for unit in dependents),
         running=not (active - devices).isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
     )
+
+
+def _unconfirmable(units: Collection[str], definition: Definition, version: ClusterVersion) -> list[str]:
+    """Object to units that an earlier release could start. It confirms nothing, so this host would get no guard."""
+    older = {program.nodeid for program in version.older_than(CONFIRMS_SINCE)} - {WITNESS_ID}
+    if older.isdisjoint(definition.allow or older):
+        return []
+    return [
+        f"a boot could start a second copy of the container or guest of {unit} while a node before release "
+        f"{CONFIRMS_SINCE} runs it: finish the upgrade first, or --allow only nodes of one release"
+        for unit in units
+    ]
 
 
 def _is_bound(unit: str) -> bool:
