@@ -12,11 +12,10 @@ from test_virtual_machines import DEFINITION, MONITOR, UNIT, WRAPPER, Hypervisor
 
 from totemd_lab import faults, guest
 from totemd_lab.booted import NAMES, NETWORK, ROOT, others
-from totemd_lab.builds import snapshot
 from totemd_lab.network import wire
 from totemd_lab.places import Bridge, Machine, Process
-from totemd_lab.released import PREVIOUS_RELEASE, NoHistoryError
-from totemd_lab.requirements import refuse
+from totemd_lab.released import PREVIOUS_RELEASE
+from totemd_lab.requirements import require_release
 from totemd_lab.scarcity import Capacity, slow_port
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -169,10 +168,7 @@ def test_a_guest_moves_live_to_the_previous_release_and_back(site):
     present = site.node(older).image
     move(site, newer, is_live=True)
     with ExitStack() as stack:
-        try:
-            previous = snapshot(stack, PREVIOUS_RELEASE)
-        except NoHistoryError as error:
-            refuse(str(error))
+        previous = require_release(stack, PREVIOUS_RELEASE)
         stack.callback(reboot_into, site, older, present)
         reboot_into(site, older, previous)
         assert site.shell(older, "totemctl --version") != site.shell(newer, "totemctl --version")

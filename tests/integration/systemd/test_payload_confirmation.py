@@ -1,5 +1,6 @@
 """OWN-42 with Debian's docker and compose: what is confirmed, what is left alone, and what an upgrade keeps."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -11,8 +12,8 @@ from totemd_lab.booted.watchdog import Watchdog
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.holders import Programs
-from totemd_lab.released import SIXTH_RELEASE, NoHistoryError
-from totemd_lab.requirements import refuse, require
+from totemd_lab.released import SIXTH_RELEASE
+from totemd_lab.requirements import require, require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 
@@ -128,13 +129,47 @@ def test_only_what_starts_with_the_unit_is_stopped_and_guarded(request):
         assert not any(watchdog.expired for watchdog in site.watchdogs)
 
 
+def test_a_project_is_not_added_for_nodes_of_two_releases(request):
+    require(request.node)
+    with ExitStack() as stack:
+        site = Site(stack, require_release(stack, SIXTH_RELEASE))
+        site.upgrade("ling", snapshot(stack, plain=True))
+        site.wait_for_member("ling")
+        add = "totemctl service add shop --unit shop.service --watchdog 10 --allow"
+        for host in BOTH:
+            assert "finish the upgrade first" in site.shell(host, f"{add} hake,ling 2>&1", check=False)
+        site.shell("hake", f"{add} hake --dry-run")
+        site.shell("hake", f"{add} ling")
+        site.wait_until_on("ling", ["shop"])
+
+
+def test_a_restore_on_a_host_that_has_kept_its_container_keeps_the_pin(request):
+    require(request.node)
+    with ExitStack() as stack:
+        site = Site(stack, WORK_TREE)
+        site.ctl(f"service add wrapped --unit wrapped.service {PLACEMENT}")
+        site.wait("it is suspected", lambda: "--payload docker:wrapped" in site.status("wrapped"), 60)
+        site.shell("hake", "totemctl cluster backup /root/backup")
+        for name in ("ling", "tope"):
+            faults.power_off(site, site.node(name))
+        site.shell("hake", "systemctl stop totemd-services.path totemd-services && systemctl stop totemd-files totemd")
+        site.shell("hake", "find /etc/corosync /var/lib/totemd /var/lib/totemd-files -mindepth 1 -delete")
+        # As at a boot, it runs before the unit starts, so that nothing ties it to the unit.
+        site.shell("hake", "docker restart wrapped")
+        site.shell("hake", "totemctl cluster restore /root/backup || [ $? = 3 ]")
+
+        def record():
+            return json.loads(site.shell("hake", "totemctl files get /totemd-services/owners/wrapped"))
+
+        site.wait("it runs", lambda: record()["state"] == "running", 120)
+        assert record()["pinned_by"] == ["wrapped.service"]
+        assert site.hosts_of("wrapped") == ["hake"]
+
+
 def test_an_upgrade_keeps_the_guard_of_a_running_project_and_frees_its_bystander(request):
     require(request.node)
     with ExitStack() as stack:
-        try:
-            released = snapshot(stack, SIXTH_RELEASE)
-        except NoHistoryError as error:
-            refuse(str(error))
+        released = require_release(stack, SIXTH_RELEASE)
         present = snapshot(stack, plain=True)
         site = Site(stack, released)
         site.start_bystanders("hake")

@@ -10,8 +10,8 @@ from totemd_lab.failover.graphs import SHAPES
 from totemd_lab.failover.rounds import draw, play
 from totemd_lab.failover.steps import STEPS
 from totemd_lab.judges.services import Violation
-from totemd_lab.released import THIRD_RELEASE, NoHistoryError
-from totemd_lab.requirements import refuse
+from totemd_lab.released import THIRD_RELEASE
+from totemd_lab.requirements import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
@@ -27,10 +27,7 @@ def present():
 @pytest.fixture(scope="module")
 def released():
     with ExitStack() as stack:
-        try:
-            yield snapshot(stack, THIRD_RELEASE)
-        except NoHistoryError as error:
-            refuse(str(error))
+        yield require_release(stack, THIRD_RELEASE)
 
 
 @pytest.mark.gate

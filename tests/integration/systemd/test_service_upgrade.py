@@ -12,8 +12,8 @@ from totemd_lab.failover.debian import IPV4, IPV6
 from totemd_lab.failover.graphs import draw_service
 from totemd_lab.failover.rounds import judged
 from totemd_lab.failover.steps import apply
-from totemd_lab.released import PREVIOUS_RELEASE, THIRD_RELEASE, NoHistoryError
-from totemd_lab.requirements import refuse
+from totemd_lab.released import PREVIOUS_RELEASE, THIRD_RELEASE
+from totemd_lab.requirements import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
@@ -63,10 +63,7 @@ def test_stored_services_run_once_during_the_upgrade_and_are_protected_after_it(
         service.addresses = [f"{IPV4.format(number)}/24", f"{IPV6.format(number)}/64"]
         service.running_on, service.options = (), "--prefer hake"
     with ExitStack() as stack:
-        try:
-            released = snapshot(stack, commit)
-        except NoHistoryError as error:
-            refuse(str(error))
+        released = require_release(stack, commit)
         present = snapshot(stack, plain=True)
         judge = stack.enter_context(judged(released, ["ifupdown"] * 3, tmp_path))
         judge.add(services)
@@ -100,10 +97,7 @@ def test_services_fail_over_between_the_releases_during_an_upgrade_and_a_downgra
         service.options = ""
     first, second, third = NAMES
     with ExitStack() as stack:
-        try:
-            released = snapshot(stack, PREVIOUS_RELEASE)
-        except NoHistoryError as error:
-            refuse(str(error))
+        released = require_release(stack, PREVIOUS_RELEASE)
         present = snapshot(stack, plain=True)
         judge = stack.enter_context(judged(released, ["ifupdown"] * 3, tmp_path))
         judge.add(services)

@@ -6,13 +6,17 @@ A test that cannot run is skipped with the reason. If CI is set, every test must
 import os
 import shutil
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
 from totemd import __version__
+from totemd_lab.booted import Image
+from totemd_lab.builds import snapshot
 from totemd_lab.places import PYTHON
+from totemd_lab.released import NoHistoryError
 from totemd_lab.stack.device import missing_programs
 
 
@@ -65,3 +69,11 @@ def _missing(item: pytest.Item) -> str | None:
     if item.get_closest_marker("qdevice") is not None:
         return missing_programs()
     return None
+
+
+def require_release(stack: ExitStack, commit: str) -> Image:
+    """Return a `snapshot` of a release. Skip the current test, or fail it in CI, if the clone lacks that commit."""
+    try:
+        return snapshot(stack, commit)
+    except NoHistoryError as error:
+        refuse(str(error))

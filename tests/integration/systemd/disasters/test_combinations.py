@@ -10,8 +10,8 @@ from totemd_lab.failover.management.features import FEATURES
 from totemd_lab.failover.management.rounds import Round, draw, play
 from totemd_lab.failover.management.steps import STEPS
 from totemd_lab.judges.services import Violation
-from totemd_lab.released import FOURTH_RELEASE, NoHistoryError
-from totemd_lab.requirements import refuse
+from totemd_lab.released import FOURTH_RELEASE
+from totemd_lab.requirements import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
@@ -40,10 +40,7 @@ def present():
 @pytest.fixture(scope="module")
 def released():
     with ExitStack() as stack:
-        try:
-            yield snapshot(stack, FOURTH_RELEASE)
-        except NoHistoryError as error:
-            refuse(str(error))
+        yield require_release(stack, FOURTH_RELEASE)
 
 
 def test_the_seeds_draw_every_feature_and_every_step_in_every_way():
