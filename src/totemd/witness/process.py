@@ -8,8 +8,8 @@ import ssl
 import sys
 import threading
 from argparse import Namespace
-from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,8 +25,6 @@ from totemd.witness.server import Server, listen, prepare_logins
 from totemd.witness.storage import Storage
 
 CERTIFICATE_FILE: Final = "certificate.pem"
-_SIGNAL_CHECK_S = 5.0
-"""A signal that arrives just before a wait does not interrupt it, so each wait has this limit."""
 
 
 def serve(arguments: Namespace) -> int:
@@ -52,24 +50,44 @@ def serve(arguments: Namespace) -> int:
                 "clusters": storage.describe(server.connections.sources()),
             }
 
-        with listen(arguments.listen, arguments.port) as listener, suppress(KeyboardInterrupt):
+        handlers: dict[str, Callable[..., object]] = {"status": status, "add": storage.add, "forget": storage.forget}
+        with listen(arguments.listen, arguments.port) as listener, _signalled() as wakeup, suppress(KeyboardInterrupt):
             signal.signal(signal.SIGTERM, signal.default_int_handler)
             _log(f"witness listening on TCP port {arguments.port} at {arguments.listen or 'all addresses'}")
             notify_service_manager("READY=1")
-            _accept(server, listener, control.socket, {"status": status, "add": storage.add, "forget": storage.forget})
+            _accept(server, listener, control.socket, wakeup, handlers)
         notify_service_manager("STOPPING=1")
         storage.freeze()
     return 0
 
 
+@contextmanager
+def _signalled() -> Iterator[socket.socket]:
+    """Yield a socket that a signal makes readable. One that arrives just before a wait does not interrupt that."""
+    reader, writer = socket.socketpair()
+    with reader, writer:
+        writer.setblocking(False)
+        previous = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
+        try:
+            yield reader
+        finally:
+            signal.set_wakeup_fd(previous)
+
+
 def _accept(
-    server: Server, listener: socket.socket, control: socket.socket, handlers: Mapping[str, Callable[..., object]]
+    server: Server,
+    listener: socket.socket,
+    control: socket.socket,
+    wakeup: socket.socket,
+    handlers: Mapping[str, Callable[..., object]],
 ) -> None:
     """Accept connections from nodes and from local commands until interrupted."""
     watchdog_s = watchdog_period_s()
-    timeout_s = min(watchdog_s / WATCHDOG_SHARE, _SIGNAL_CHECK_S) if watchdog_s else _SIGNAL_CHECK_S
+    timeout_s = watchdog_s / WATCHDOG_SHARE if watchdog_s else None
     while True:
-        readable, _, _ = select.select([listener, control], [], [], timeout_s)
+        readable, _, _ = select.select([listener, control, wakeup], [], [], timeout_s)
+        if wakeup in readable:
+            wakeup.recv(1)
         if listener in readable:
             server.accept(listener)
         if control in readable:
