@@ -1,11 +1,11 @@
 """Describes podman's containers. Blocks, but never for long.
 
 The storage and the kernel tell names and processes. Only podman knows labels and restart policies, so it is asked
-once about each container that may be ours. Its answers are kept in /run, for the next runner.
+about each container that may be ours, and again when its database has changed. Its answers are kept in /run, for the
+next runner.
 """
 
 import json
-import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from totemd.errors import OperatorError
 from totemd.ha import host_files, programs
-from totemd.ha.runner.supervisors.claims import Claim
+from totemd.ha.runner.supervisors.claims import Claim, description_of
 from totemd.ha.runner.supervisors.podman_store import Store, Trace
 from totemd.ha.runner.supervisors.state_files import text_of
 from totemd.host.shortage.tasks import start_thread
@@ -28,9 +28,6 @@ ANSWER_S: Final = 60.0
 RETRY_S: Final = 5.0
 """The least time between a question that has failed and its repetition."""
 
-_NAME: Final = '"Name":"/'
-_LABEL: Final = re.compile(r'"(com\.docker\.compose\.[a-z_.]+)":"(.*)"')
-_LITERALS: Final = re.compile(r"\(((?:[\w/|-]|\\\.)+)\)")
 _FIELDS: Final = (".ID", ".Config.Labels", ".HostConfig.RestartPolicy.Name")
 
 _Filters = tuple[str, ...]
@@ -41,6 +38,8 @@ class Details(NamedTuple):
 
     labels: Mapping[str, str] = {}
     restarts: bool = True
+    version: int = -1
+    """The `Store.version` from before the question. Labels never change, but the restart policy can."""
 
 
 class Container(NamedTuple):
@@ -52,8 +51,7 @@ class Container(NamedTuple):
 
     @property
     def description(self) -> str:
-        labels = json.dumps(self.details.labels, ensure_ascii=False, separators=(",", ":"))
-        return f'{_NAME}{self.name}" {labels}'
+        return description_of(self.name, self.details.labels)
 
 
 class Containers(NamedTuple):
@@ -124,19 +122,28 @@ class _Memory:
                 self._questions[subject] = _Question(ask)
             return self._questions[subject]
 
-    def describe(self, containers: Iterable[str]) -> bool:
-        """Ask about those of the containers that are new. Return whether all are known."""
-        new = frozenset(containers).difference(self.details)
-        return not new or self.ask(new, partial(self._inspect, new)).wait()
+    def describe(self, containers: Iterable[str], version: int) -> bool:
+        """Ask about those of the containers that are new or may have changed. Return whether podman has answered."""
+        outdated = self._outdated(containers, version)
+        if not outdated or self.ask(outdated, partial(self._inspect, outdated)).wait():
+            return True
+        with self._lock:
+            for container in self._outdated(outdated, version).intersection(self.details):
+                self.details[container] = self.details[container]._replace(restarts=True, version=-1)
+        return False
+
+    def _outdated(self, containers: Iterable[str], version: int) -> frozenset[str]:
+        return frozenset(key for key in containers if self.details.get(key, Details()).version != version)
 
     def _inspect(self, containers: Collection[str]) -> None:
+        version = Store().version
         template = ",".join(f"{{{{json {field}}}}}" for field in _FIELDS)
         outcome = programs.run(["podman", "container", "inspect", f"--format=[{template}]", *containers], ANSWER_S)
         for line in filter(None, outcome.output.split("\n")):
             container, labels, policy = json.loads(line)
             with self._lock:
-                self.details[container] = Details(dict(labels or {}), policy not in ("", "no"))
-        if any(container not in self.details for container in set(containers).intersection(Store().names)):
+                self.details[container] = Details(dict(labels or {}), policy not in ("", "no"), version)
+        if self._outdated(containers, version).intersection(Store().names):
             raise OperatorError(outcome.errors)
 
     def search(self, filters: _Filters, listed: frozenset[str], running: frozenset[str]) -> None:
@@ -181,21 +188,14 @@ def _memory(run: Path) -> _Memory:
 def _searches_for(claim: Claim) -> list[_Filters]:
     """Return the narrowest filters that together find all that a claim by labels covers; none for another claim."""
     choices = []
-    for label in filter(None, map(_LABEL.fullmatch, claim.patterns)):
-        if literals := _LITERALS.fullmatch(label[2]):
-            values = literals[1].replace("\\", "").split("|")
-            choices.append([f"--filter=label={label[1]}={value}" for value in values])
-        else:
-            choices.append([f"--filter=label={label[1]}"])
+    for label, values in claim.labels.items():
+        choices.append([f"--filter=label={label}={value}" for value in values] or [f"--filter=label={label}"])
     return list(product(*choices)) if choices else []
 
 
 @lru_cache(256)
 def _fitting_names(claim: Claim, names: tuple[str, ...]) -> frozenset[str]:
-    patterns = [re.compile(pattern) for pattern in claim.patterns if pattern.startswith(_NAME)]
-    if not patterns:
-        return frozenset()
-    return frozenset(name for name in names if all(pattern.search(f'{_NAME}{name}"') for pattern in patterns))
+    return frozenset(filter(claim.names, names))
 
 
 def _renew(memory: _Memory, store: Store, searches: Iterable[_Filters]) -> tuple[bool, set[_Filters]]:
@@ -238,14 +238,17 @@ def find(claims: Collection[Claim]) -> Containers:
         named = {container for container, name in store.names.items() if name in names}
         candidates |= named
         to_describe.update(filter(store.pid, named))
-    has_described = memory.describe(to_describe)
+    candidates.intersection_update(store.names)
 
-    found = []
+    def is_covered(key: str) -> bool:
+        description = description_of(store.names[key], memory.details.get(key, Details()).labels)
+        return any(claim.covers(claim.supervisor, description) for claim in claims)
+
+    to_describe.update(filter(is_covered, candidates.intersection(memory.details.copy())))
+    has_described = memory.describe(to_describe, store.version)
+
+    found = [memory.container(store, key) for key in sorted(candidates) if is_covered(key)]
     unidentified = {claim for claim in claims if incomplete.intersection(searches[claim])}
-    for key in sorted(candidates.intersection(store.names)):
-        description = Container(key, store.names[key], 0, memory.details.get(key, Details()), Trace()).description
-        if any(claim.covers(claim.supervisor, description) for claim in claims):
-            found.append(memory.container(store, key))
     memory.save()
     return Containers(found, not (has_searched and has_described), unidentified)
 
@@ -255,5 +258,5 @@ def running(is_wanted: Callable[[int], bool]) -> list[Container]:
     memory = _memory(host_files.RUN)
     store = Store()
     wanted = [container for container in store.names if (pid := store.pid(container)) and is_wanted(pid)]
-    memory.describe(wanted)
+    memory.describe(wanted, store.version)
     return [memory.container(store, container) for container in wanted]

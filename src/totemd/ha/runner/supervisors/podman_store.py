@@ -22,6 +22,7 @@ RUN_ROOT: Final = Path("/run/containers/storage")
 RUNC: Final = Path("/run/runc")
 CRUN: Final = Path("/run/crun")
 _INDEXES: Final = ("containers.json", "volatile-containers.json")
+_DATABASES: Final = ("db.sql", "libpod/db.sql", "bolt_state.db", "libpod/bolt_state.db")
 _MONITOR_WAIT_S: Final = 1.0
 _MONITOR_POLL_S: Final = 0.02
 
@@ -40,8 +41,12 @@ class Store:
 
     def __init__(self) -> None:
         settings = tomllib.loads(text_of(SETTINGS) or text_of(DEFAULT_SETTINGS)).get("storage", {})
-        self._run_directories = _driver_directories(settings.get("runroot") or RUN_ROOT)
-        directories = _driver_directories(settings.get("graphroot") or GRAPH_ROOT) + self._run_directories
+        run_root = settings.get("runroot") or RUN_ROOT
+        graph_root = settings.get("graphroot") or GRAPH_ROOT
+        self.version = max(_modified_ns(f"{root}/{name}") for root in (graph_root, run_root) for name in _DATABASES)
+        """Changes with each write to podman's database, such as that of `podman update --restart`."""
+        self._run_directories = _driver_directories(run_root)
+        directories = _driver_directories(graph_root) + self._run_directories
         indexes = (f"{directory}/{name}" for directory in directories for name in _INDEXES)
         self.names = _names_at(tuple((path, stamp(path)) for path in indexes))
         """The name of each container, by its id."""
@@ -71,6 +76,12 @@ class Store:
         monitor = next((other for other in monitors if _is_monitor(other, container)), 0)
         cgroup = _own_cgroup(pid, container) or earlier.cgroup
         return Trace(monitor, cgroup if cgroup and cgroup_processes(cgroup) else "")
+
+
+def _modified_ns(path: str) -> int:
+    with suppress(FileNotFoundError, PermissionError):
+        return os.stat(path).st_mtime_ns
+    return 0
 
 
 def _driver_directories(root: str | Path) -> list[str]:
