@@ -363,7 +363,7 @@ def test_a_stop_waits_for_a_frozen_dockerd_although_the_killed_process_ends_late
 
 
 def test_a_stop_does_not_wait_for_a_process_that_survives_the_kill(frozen_docker, monkeypatch):
-    monkeypatch.setattr(tracker, "EXIT_S", 0.1)
+    monkeypatch.setattr(tracker, "KILL_WAIT_S", 0.1)
     monkeypatch.setattr(engines, "kill", lambda _: None)
     assert stop_with(frozen_docker, lambda _: None) == []
     assert observe(frozen_docker).is_present
@@ -438,3 +438,31 @@ def test_a_stop_is_not_verified_while_a_kill_is_pending(host):
     assert tracked.kill_soon()
     end(web)
     assert observe(tracked).is_present
+
+
+@pytest.mark.parametrize("database", ["db.sql", "libpod/bolt_state.db"])
+@pytest.mark.parametrize("patterns", [WEB, SHOP_DB])
+def test_a_changed_restart_policy_is_noticed_or_else_assumed(host, impatient, database, patterns):
+    def restarts():
+        (guest,) = engines.find([Claim(Supervisor.PODMAN, patterns)]).guests
+        return guest.restarts
+
+    def update(policy, moment):
+        host.write("details/id-web", json.dumps(["id-web", SHOP, policy]) + "\n")
+        os.utime(host.write(f"var/lib/containers/storage/{database}", ""), (moment, moment))
+
+    host.podman("web", labels=SHOP)
+    update("no", 1)
+    assert not restarts()
+    update("always", 2)
+    assert restarts()
+    update("no", 3)
+    assert not restarts()
+    host.calls()
+    podman._memory.cache_clear()
+    assert not restarts()
+    assert "inspect" not in "".join(host.calls())
+    impatient()
+    host.silence_podman()
+    update("always", 4)
+    assert restarts()

@@ -14,7 +14,7 @@ from totemd.ha.runner import escapes, launches
 from totemd.ha.runner.hazards import outside_work
 from totemd.ha.runner.scope import Member, Role
 from totemd.ha.runner.systemd import UnitState
-from totemd.host.processes import ProcessStat
+from totemd.host.processes import ProcessStat, monotonic_s
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -31,7 +31,6 @@ class Host(launches.Processes):
         super().__init__()
         self.stats.clear()
         self.children.clear()
-        self._suspended_s = 0
         self._details = {}
         self.add(1, "systemd", parent=0, began_s=0, unit="init.scope")
         self.add(SERVER, "server", parent=1, began_s=server_began_s, environ=["LANG=C"])
@@ -40,7 +39,7 @@ class Host(launches.Processes):
         self, pid, command, *, parent=SERVER, began_s=1001, unit="server.service", flags=0, environ=(), name="", tty=0
     ):
         name = name or os.path.basename(command.split()[0])
-        ticks = began_s * os.sysconf("SC_CLK_TCK")
+        ticks = round((began_s - monotonic_s(0)) * os.sysconf("SC_CLK_TCK"))
         self.stats[pid] = ProcessStat(f"{pid} ({name}) S {parent} 0 0 {tty} 0 {flags} {'0 ' * 12}{ticks}".encode())
         self.children[parent].append(pid)
         self._details[pid] = {"cmdline": command.split(), "environ": list(environ), "units": unit.split()}

@@ -14,9 +14,10 @@ from totemd.ha.core.ports import Purpose
 from totemd.ha.runner import cgroups, patience, unit_group
 from totemd.ha.runner.activation.stopping import Stopper
 from totemd.ha.runner.guests.qemu.attendant import LEAVE_S
+from totemd.ha.runner.patience import KILL_WAIT_S
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.systemd import Systemd, _path
-from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, SELF_TIMED_MAX_S, UnitGroup
+from totemd.ha.runner.unit_group import RECHECK_S, SELF_TIMED_MAX_S, UnitGroup
 from totemd.ownership.states import State
 
 NAMES = ("a.service", "b.service")

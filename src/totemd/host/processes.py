@@ -6,8 +6,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.host.clock import suspended_s
+
 EXAMINED_MAX: Final = 64
 """How many processes of a cgroup are examined for a stop by a signal."""
+
+
+def monotonic_s(start_time: int) -> float:
+    """Return a process's start time on the clock of systemd's timestamps, which leaves out the time in suspension."""
+    # Rounded, so that the result stays the same from call to call.
+    return start_time / os.sysconf("SC_CLK_TCK") - round(suspended_s(), 2)
 
 
 class ProcessStat:

@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.runner.units import vital_role
-from totemd.host.clock import suspended_s
-from totemd.host.processes import ProcessStat, process_stat
+from totemd.host.processes import ProcessStat, monotonic_s, process_stat
 from totemd.host.shortage.failures import unless_shortage
 from totemd.record import record
 
@@ -25,7 +24,6 @@ UNLINKED_WINDOW_S: Final = 5.0
 SETTLED_S: Final = 60.0
 """A younger launcher may still be starting its own parts, as at a boot."""
 
-_TICK_S: Final = 1 / os.sysconf("SC_CLK_TCK")
 _PF_FORKNOEXEC: Final = 0x40
 _PF_KTHREAD: Final = 0x200000
 _WORD: Final = re.compile(r"""[^\s'"`;&|()<>]+""")
@@ -64,8 +62,6 @@ class Processes:
     def __init__(self) -> None:
         self.stats: dict[int, ProcessStat] = {}
         self.children: dict[int, list[int]] = defaultdict(list)
-        # Unlike systemd's timestamps, start times include the time for which the host was suspended.
-        self._suspended_s = suspended_s()
         for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
             with unless_shortage():
                 stat = process_stat(pid)
@@ -75,7 +71,7 @@ class Processes:
 
     def began_s(self, pid: int) -> float:
         """Return the latest moment at which a process can have begun. The kernel rounds down to a tick."""
-        return (self.stats[pid].start_time + 1) * _TICK_S - self._suspended_s
+        return monotonic_s(self.stats[pid].start_time + 1)
 
     def family(self, pid: int) -> list[int]:
         """Return a process and its descendants."""

@@ -4,6 +4,8 @@ from typing import Final
 
 from totemd.host.clock import clock
 
+KILL_WAIT_S: Final = 3.0
+"""How long killed processes may take to end. After that, the stop has failed."""
 SLACK_S: Final = 60.0
 """The time for what a stop does between its long steps: queries to systemd and other supervisors, and searches."""
 

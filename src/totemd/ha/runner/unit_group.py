@@ -21,7 +21,7 @@ from totemd.ha.core.model.warning_kinds import KEPT_UNIT
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
-from totemd.ha.runner.patience import Patience
+from totemd.ha.runner.patience import KILL_WAIT_S, Patience
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.supervisors.doubts import unguarded
 from totemd.ha.runner.supervisors.watch import Supervised
@@ -33,8 +33,6 @@ from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.record import replace
 
-KILL_WAIT_S: Final = 3.0
-"""How long killed processes may take to end. After that, the stop has failed."""
 SELF_TIMED_MAX_S: Final = 86400.0
 """By how much a step of a stop that systemd times may outlast its timeout. A unit can extend that again and again."""
 RECHECK_S: Final = 1.0

@@ -11,7 +11,7 @@ import trio
 from totemd.ha.mounts import table, users
 from totemd.ha.mounts.stack import Stack
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.unit_group import KILL_WAIT_S
+from totemd.ha.runner.patience import KILL_WAIT_S
 from totemd.host.clock import clock
 from totemd.host.processes import process_name
 from totemd.host.shortage.threads import in_thread

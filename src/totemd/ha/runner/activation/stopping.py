@@ -17,8 +17,9 @@ from totemd.ha.runner.activation.eviction import Evictor
 from totemd.ha.runner.activation.presence import Presence
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import LEAVE_S, Attendant
+from totemd.ha.runner.patience import KILL_WAIT_S
 from totemd.ha.runner.systemd import Systemd
-from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S
+from totemd.ha.runner.unit_group import RECHECK_S
 from totemd.ha.runner.watches.mount_watch import MountWatch
 from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread

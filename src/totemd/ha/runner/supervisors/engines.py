@@ -22,7 +22,7 @@ from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.commands import stamp
 from totemd.ha.runner.supervisors.podman_store import Trace, kill_remains
 from totemd.ha.runner.supervisors.state_files import names_in, text_of
-from totemd.host.clock import suspended_s
+from totemd.host.processes import monotonic_s
 
 ANSWER_S: Final = 20.0
 KILL_S: Final = 3.0
@@ -120,10 +120,7 @@ def _is_covered(claims: Collection[Claim], description: str) -> bool:
 
 def _started_s(pid: int) -> float:
     ticks = cgroups.start_time(pid)
-    if not ticks:
-        return 0.0
-    # Unlike systemd's clock, the kernel's start times include the time in suspension.
-    return ticks / os.sysconf("SC_CLK_TCK") - round(suspended_s(), 2)
+    return monotonic_s(ticks) if ticks else 0.0
 
 
 def _with_labels(guest: Guest, labels: Mapping[str, str]) -> Guest:

@@ -12,6 +12,7 @@ from totemd.errors import OperatorError, printable
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.observation import Observation, combine, maybe_present, present, unable
 from totemd.ha.runner.kill_log import log_kill, log_stop
+from totemd.ha.runner.patience import KILL_WAIT_S
 from totemd.ha.runner.supervisors import engines
 from totemd.ha.runner.supervisors.claims import Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
@@ -23,8 +24,6 @@ READ_S: Final = 30.0
 """How long the units' files, or the supervisors' state, may take to read."""
 STRAY_WAIT_S: Final = 10.0
 """How long a copy that the cluster has not started gets for a clean stop."""
-EXIT_S: Final = 3.0
-"""How long a killed guest's processes may take to end."""
 _EXIT_POLL_S: Final = 0.2
 _ENGINE_POLL_S: Final = 1.0
 _COMMANDS_MAX: Final = 16
@@ -134,7 +133,7 @@ class Tracker:
                 await self._stop_cleanly(unit, guests, patience_s)
             await self._kill(await self._active_of(unit))
             # Until a killed process has ended, it would pass for one that no kill can end.
-            with trio.move_on_after(EXIT_S):
+            with trio.move_on_after(KILL_WAIT_S):
                 while any(guest.has_process for guest in await self._active_of(unit)):
                     await trio.sleep(_EXIT_POLL_S)
 
