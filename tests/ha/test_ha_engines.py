@@ -16,9 +16,11 @@ from totemd.ha import host_files, programs
 from totemd.ha.core.model.conditions import Effect
 from totemd.ha.core.model.observation import CLEAR, Activity
 from totemd.ha.host_files import ServiceFiles
+from totemd.ha.runner import unit_group
+from totemd.ha.runner.scope import Member, Role
 from totemd.ha.runner.supervisors import commands, engines, guards, podman, podman_store, tracker
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
-from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.unit_group import UnitGroup
 
 UNIT = "app.service"
@@ -284,7 +286,7 @@ def test_the_end_of_a_process_proves_a_stop_unless_dockerd_may_restart_it(host, 
 
 
 class Manager(Systemd):
-    """Is asked only whether the host shuts down."""
+    """Is asked only whether the host shuts down, and about a stop command that has timed out."""
 
     def __init__(self):
         super().__init__(lambda: None, lambda _: None)
@@ -293,12 +295,16 @@ class Manager(Systemd):
     async def is_shutting_down(self):
         return self.is_going_down
 
+    async def properties(self, _name):
+        return {"ActiveEnterTimestampMonotonic": 2, "InactiveExitTimestampMonotonic": 1, "RemainAfterExit": True}
 
-def stop_with(tracked, end_the_wait):
+
+def stop_with(tracked, end_the_wait, prepare=lambda _: None):
     """Stop the unit, and call `end_the_wait` once the stop waits. Return the warnings until then."""
     systemd = Manager()
     group = UnitGroup(systemd)
     group.supervised.tracker = tracked
+    prepare(group)
     warnings = []
 
     async def meanwhile():
@@ -339,6 +345,39 @@ def test_a_stop_waits_until_a_frozen_dockerd_has_obeyed(host, frozen_docker):
 def test_a_shutdown_of_the_host_ends_the_wait_for_an_engine(frozen_docker):
     assert stop_with(frozen_docker, lambda systemd: setattr(systemd, "is_going_down", True))
     assert observe(frozen_docker).is_present
+
+
+def test_a_runner_that_is_to_exit_waits_for_an_engine_only_for_a_time(frozen_docker, monkeypatch):
+    monkeypatch.setattr(unit_group, "EXIT_WAIT_S", 0.05)
+    groups = []
+    assert stop_with(frozen_docker, lambda _: groups[0].note_exit(), groups.append)
+    assert observe(frozen_docker).is_present
+
+
+@pytest.mark.parametrize("ending", ["reset-failed", "shutdown", "the engine answers at once"])
+def test_a_stop_command_that_has_failed_on_a_silent_engine_holds_the_stop(host, impatient, monkeypatch, ending):
+    monkeypatch.setattr(engines, "QUESTION_S", 5 if "answers" in ending else 0.1)
+    unconfirmed = host.podman("unconfirmed")
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    state = UnitState()
+    state.active = "failed"
+
+    def prepare(group):
+        unit = make_unit(UNIT)
+        unit.handover = "it starts a container"
+        group.scope.members[UNIT] = Member(unit, "", Role.WORKER)
+        group.states[UNIT] = state
+
+    def end_the_wait(systemd):
+        if ending == "shutdown":
+            systemd.is_going_down = True
+        else:
+            state.active = "inactive"
+
+    if "answers" not in ending:
+        host.silence_podman()
+    assert stop_with(tracked, end_the_wait, prepare) == ([] if "answers" in ending else ["silent-engine:podman"])
+    assert unconfirmed.poll() is None
 
 
 def test_a_stop_waits_for_podman_to_identify_a_container_and_then_ends_it(host, impatient, monkeypatch):

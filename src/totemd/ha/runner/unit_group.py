@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -35,6 +36,10 @@ from totemd.record import replace
 
 SELF_TIMED_MAX_S: Final = 86400.0
 """By how much a step of a stop that systemd times may outlast its timeout. A unit can extend that again and again."""
+EXIT_WAIT_S: Final = 300.0
+"""How long a runner that is to exit still waits for a silent engine. After that, the stop has failed."""
+FAILED_STARTS_MAX: Final = 2
+"""How many starts in a row may fail beside a running payload that is not confirmed, before it bars the next."""
 RECHECK_S: Final = 1.0
 _EXIT_POLL_S: Final = 0.05
 _AT_ONCE: Final = "ignore-dependencies"
@@ -50,6 +55,9 @@ class UnitGroup:
         self.escaped: dict[str, dict[int, int]] = {}
         """By unit, the processes that were last seen outside its cgroup, with their start times."""
         self.patience = Patience()
+        self._exit_by = inf
+        self._starts_beside_suspect = 0
+        """How many starts in a row have failed while a payload that is not confirmed was running before them."""
         self._woken = trio.Event()
         self.payloads = Payloads(systemd, self.wake)
         self.supervised = Supervised(systemd, self._is_up, self.wake)
@@ -66,6 +74,13 @@ class UnitGroup:
         self.states = {name: self.states.get(name) or self._systemd.watch(name, self.wake) for name in names}
         self.payloads.follow(scope)
         self.supervised.follow(scope)
+
+    def note_exit(self) -> None:
+        """Take note that the runner has been told to exit."""
+        self._exit_by = min(self._exit_by, clock() + EXIT_WAIT_S)
+
+    def forget_failed_starts(self) -> None:
+        self._starts_beside_suspect = 0
 
     def wake(self) -> None:
         """End the current or next `wait`."""
@@ -103,6 +118,7 @@ class UnitGroup:
 
     async def start(self, kept: Collection[str], before_next: Callable[[], Awaitable[None]]) -> None:
         """Start the units in order, until one fails. A restart has left those in `kept` alone. Raises OSError."""
+        is_beside_suspect = not self.supervised.suspicion().is_absent
         await self.wait_for_systemd()
         for state in self.states.values():
             state.forget()
@@ -121,7 +137,9 @@ class UnitGroup:
             await self._wait_until(lambda: not self._has_job(self._watched()))
             await self.supervised.end_start()
             if name in self.scope.listed and self.states[name].job_failure:
+                self._starts_beside_suspect = self._starts_beside_suspect + 1 if is_beside_suspect else 0
                 return
+        self.forget_failed_starts()
         await before_next()
 
     async def start_despite_shutdown(self, before_next: Callable[[], Awaitable[None]]) -> None:
@@ -197,7 +215,10 @@ class UnitGroup:
                 return f"{name} failed: {reason}"
             result = await self._systemd.get(name, name.rpartition(".")[2].capitalize(), "Result")
         cause = state.job_failure if result == "success" else result
-        return f"{name} failed ({cause})" if cause else f"{name} is not active"
+        text = f"{name} failed ({cause})" if cause else f"{name} is not active"
+        if self._starts_beside_suspect and (evidence := self.supervised.suspicion().evidence):
+            return f"{text}, probably because {evidence}"
+        return text
 
     async def lost_binding(self, findings: Findings) -> str:
         """Return why systemd, rather than a person, has requested a stop: a unit named in BindsTo= is gone."""
@@ -271,13 +292,27 @@ class UnitGroup:
         self.patience.allow(limit_s)
         await self.supervised.stop(name, limit_s)
         # A failed stop would cost the host. The core still ends this wait at the deadline for lost quorum.
-        if await self.supervised.tracker.wait_for_engines(name, self._extend_wait_for_engines):
+        tracker = self.supervised.tracker
+        if await tracker.wait_for_administrator(
+            name, partial(self._stays_in_doubt, name), self._extend_wait_for_engines
+        ):
+            self.patience.allow(limit_s)
+            await self.supervised.stop(name, limit_s)
+        if await tracker.wait_for_engines(name, self._extend_wait_for_engines):
             self.patience.allow(limit_s)
             await self.supervised.stop(name, limit_s)
 
+    async def _stays_in_doubt(self, name: str) -> bool:
+        # A question that fails is no reason to give up the host.
+        with suppress(OSError, MemoryError):
+            return await self._is_in_doubt(name)
+        return True
+
     async def _extend_wait_for_engines(self) -> bool:
-        """Return False at a host shutdown, which ends an engine only after the services."""
+        """Return False once the runner must exit, as at a host shutdown, which ends an engine only after it."""
         self.patience.allow()
+        if clock() >= self._exit_by:
+            return False
         with suppress(OSError):
             return not await self._systemd.is_shutting_down()
         return True
@@ -375,6 +410,9 @@ class UnitGroup:
     def suspicion(self) -> Observation:
         """Return why a stopped service may be active here all the same."""
         seen = self.supervised.suspicion()
+        # A command such as `virsh start` fails for as long as its payload runs, as after an autostart.
+        if self._starts_beside_suspect >= FAILED_STARTS_MAX and not seen.is_absent:
+            seen = combine(seen, unable(f"the start keeps failing, probably because {seen.evidence}"))
         for name, other in self.scope.awaited.items():
             evidence = f"{name} has yet to stop as a part of service {other}"
             seen = combine(maybe_present(evidence), unable(evidence, KEPT_UNIT), seen)
@@ -392,16 +430,19 @@ class UnitGroup:
             # A pending start does not matter, because the guard makes systemd skip it.
             if not (state.is_down or name in kept):
                 return present(f"{name} is still {state.active}")
-            is_observed = name in self.payloads.units or self.supervised.sees_all_of(name)
-            is_in_doubt = name in unkillable and not is_observed
-            if is_in_doubt and state.active == "failed" and await self._has_stopped_uncleanly(name):
+            if await self._is_in_doubt(name):
                 return present(
                     f"{name} did not stop cleanly; stop by hand whatever the unit started, "
                     f"then run: systemctl reset-failed {name}"
                 )
         return CLEAR
 
-    async def _has_stopped_uncleanly(self, name: str) -> bool:
+    async def _is_in_doubt(self, name: str) -> bool:
+        """Return whether only a unit's stop command could have shown that its payload has ended, and has not."""
+        if name not in self.states or self.states[name].active != "failed" or name not in self.needing_stop_command():
+            return False
+        if name in self.payloads.units or self.supervised.sees_all_of(name):
+            return False
         found = await self._systemd.properties(name)
         has_started = found["ActiveEnterTimestampMonotonic"] >= found["InactiveExitTimestampMonotonic"]
         # A client such as `docker run` that exits by itself passes on the status of a payload that has ended.

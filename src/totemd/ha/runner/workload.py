@@ -133,6 +133,8 @@ class SystemdWorkload:
         self._follower.configure(definition)
         if definition.revision != self.revision:
             self._host.inventory.forget(())
+        if definition != self.definition:
+            self._parts.units.forget_failed_starts()
         self.definition = definition
         self._parts.units.supervised.name(definition.named_payloads)
         self._observer.show()
@@ -226,6 +228,10 @@ class SystemdWorkload:
             settings = replace(definition.supervision, check_command="")
             return await checks.check(url, settings, self._parts.environment.variables)
         return ""
+
+    def note_exit(self) -> None:
+        """Take note that the runner has been told to exit."""
+        self._parts.units.note_exit()
 
     def note_standby(self, conditions: Iterable[Condition]) -> None:
         """Take the survey's conditions that are in force while the service runs on another node."""

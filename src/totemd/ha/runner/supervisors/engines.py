@@ -20,17 +20,24 @@ from totemd.ha.runner import cgroups
 from totemd.ha.runner.supervisors import guards, podman
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.commands import stamp
-from totemd.ha.runner.supervisors.podman_store import Trace, kill_remains
+from totemd.ha.runner.supervisors.podman_store import Store, Trace, kill_remains
 from totemd.ha.runner.supervisors.state_files import names_in, text_of
 from totemd.host.processes import monotonic_s
 
 ANSWER_S: Final = 20.0
 KILL_S: Final = 3.0
 """How long a supervisor gets to kill, before the process gets the signal directly."""
+QUESTION_S: Final = 5.0
+"""A supervisor that takes longer for a listing counts as silent."""
 DOCKER_PID: Final = Path("/run/docker.pid")
 LIBVIRT_RUN: Final = Path("/run/libvirt/qemu")
 LIBVIRT_SAVES: Final = Path("/var/lib/libvirt/qemu/save")
 LIBVIRT_AUTOSTART: Final = Path("/etc/libvirt/qemu/autostart")
+_CLIENTS: Final = {
+    Supervisor.DOCKER: ("docker", "--host=unix:///run/docker.sock"),
+    Supervisor.PODMAN: ("podman",),
+    Supervisor.LIBVIRT: ("virsh", "--connect=qemu:///system"),
+}
 
 
 class Guest(NamedTuple):
@@ -259,6 +266,29 @@ def _of_libvirt() -> Iterator[Guest]:
                 yield guest._replace(is_active=True, pid=pid, started_s=_started_s(pid), id=uuid[1] if uuid else "")
 
 
+def silent_supervisors() -> set[Supervisor]:
+    """Return the supervisors in use that do not list their guests in time. Raises OSError and OperatorError.
+
+    This asks about everybody's, so it only serves to explain a stop command that has failed.
+    """
+    questions = {}
+    if _dockerd():
+        questions[Supervisor.DOCKER] = ["ps"]
+    with _known_format(Supervisor.PODMAN):
+        if Store().names:
+            questions[Supervisor.PODMAN] = ["ps", "--all"]
+    if any(guest.is_active for guest in _of_libvirt()):
+        questions[Supervisor.LIBVIRT] = ["list"]
+    silent = set()
+    for supervisor, words in questions.items():
+        with suppress(OperatorError):
+            try:
+                programs.run([*_CLIENTS[supervisor], *words], QUESTION_S)
+            except programs.Late:
+                silent.add(supervisor)
+    return silent
+
+
 def request_stop(guest: Guest, timeout_s: float, cancel: Event) -> None:
     """Begin a clean stop. Only a later listing tells whether it has worked."""
     verb = "shutdown" if guest.supervisor is Supervisor.LIBVIRT else "stop"
@@ -285,13 +315,8 @@ def kill(guest: Guest) -> None:
 
 def _order(guest: Guest, words: Sequence[str], timeout_s: float, cancel: Event | None) -> bool:
     """Return whether the supervisor has reported success."""
-    client = {
-        Supervisor.DOCKER: ["docker", "--host=unix:///run/docker.sock"],
-        Supervisor.PODMAN: ["podman"],
-        Supervisor.LIBVIRT: ["virsh", "--connect=qemu:///system"],
-    }
     # virsh would take a name such as 7 for the id of another guest.
     target = guest.id if guest.supervisor is Supervisor.LIBVIRT and guest.id else guest.name
     with suppress(OperatorError, OSError):
-        return not programs.run([*client[guest.supervisor], *words, "--", target], timeout_s, stop=cancel).status
+        return not programs.run([*_CLIENTS[guest.supervisor], *words, "--", target], timeout_s, stop=cancel).status
     return False

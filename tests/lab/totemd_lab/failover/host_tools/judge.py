@@ -240,6 +240,8 @@ class HostJudge:
         if not self.hosts():
             return "it is on no host"
         status = self.status()
+        if self._is_barred_with_advice(status):
+            return ""
         if not self._runs_as_told(status):
             return "the status does not say that it runs there"
         in_order = {*ready_nodes(status), self._absent}
@@ -253,6 +255,13 @@ class HostJudge:
                 # The service would avoid that node for ten minutes.
                 self.attempt(f"totemctl service start {self._name} --no-wait")
         return "a working node is not ready" if unfit else ""
+
+    def _is_barred_with_advice(self, status: dict[str, Any]) -> bool:
+        """Return whether totemd has given up a start beside a guest that the boot has started, and names the cure."""
+        if not self._advice(status) or status.get("state") in ("running", "starting", "stopping"):
+            return False
+        problems = [node["problem"] or "" for node in status["nodes"] if [node["name"]] == self.hosts()]
+        return any("--payload libvirt:" in problem for problem in problems)
 
     def settle(self) -> None:
         """Wait until the service runs where the status says, and all other working nodes are ready."""

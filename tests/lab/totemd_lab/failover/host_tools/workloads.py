@@ -134,12 +134,7 @@ TimeoutStopSec=30
 _START_BLOG = "#!/bin/sh\ncd /srv/blog\n(cd /srv/proxy && docker-compose ps)\ndocker-compose up -d\n"
 _MAKEFILE = "COMPOSE := docker-compose\nup:\n\t$(COMPOSE) {options} up -d\nstop:\n\t$(COMPOSE) {options} stop app\n"
 _PYTHON_WRAPPER = 'import subprocess, sys\nsubprocess.run(["podman", sys.argv[1], "wiki"], check=True)\n'
-_GUEST_LOOP = """\
-while read -r guest; do
-    [ "$1" = start ] && virsh list --name | grep -qx "$guest" && continue
-    virsh "$1" "$guest"
-done </srv/mail/guests
-"""
+_GUEST_LOOP = 'while read -r guest; do\n    virsh "$1" "$guest"\ndone </srv/mail/guests\n'
 _NGINX_UNIT = f"""\
 [Service]
 Type=forking
