@@ -313,6 +313,24 @@ def test_what_starts_with_a_unit_unproposed_pins_it_and_is_left_alone(host, comm
     assert not report_of(supervised).payloads
 
 
+@pytest.mark.parametrize(("restarts", "is_pinned"), [(0, True), (5, True), (6, False), (10**9, False)])
+def test_a_crash_loop_pins_a_unit_only_if_it_may_have_begun_with_it(host, restarts, is_pinned):
+    host.start = START
+    config = host.run("web", MEANWHILE)
+    config.write_text(config.read_text().replace("{", f'{{"RestartCount":{restarts},', 1))
+    assert report_of(host.manage(unit_of("server"))).may_return == is_pinned
+
+
+def test_a_start_is_pinned_after_an_edit_of_a_file_that_compose_includes(host, monkeypatch):
+    monkeypatch.setattr(commands, "SETTLE_S", 0)
+    unit = unit_of("docker-compose up -d", **host.compose("name: shop\nservices:\n  db:\n    restart: always\n"))
+    supervised = host.manage(unit, stored=confirmed("compose:shop/db"))
+    host.write("configuration", "name: shop\n" + SHOP)
+    trio.run(supervised.guard)
+    supervised.begin_start([UNIT])
+    assert supervised.unrecorded_pins() == [UNIT]
+
+
 def test_a_unit_that_sets_something_up_is_not_affected(host):
     host.start = START
     host.run("older", EARLIER)
@@ -665,7 +683,6 @@ def test_an_idle_runner_asks_compose_only_after_a_change(host, monkeypatch):
     monkeypatch.setattr(commands, "SETTLE_S", 0)
     supervised = host.manage(unit_of("docker-compose up", **host.compose("name: shop\n" + SHOP)))
     look(supervised)
-    trio.run(supervised.guard)
     assert host.calls("docker-compose") == ["config"]
     host.write("shop/.env", "COMPOSE_PROJECT_NAME=store # a comment")
     trio.run(supervised.stop, UNIT, 0)

@@ -16,6 +16,9 @@ PROPOSED_DELAY_S: Final = 60.0
 """How long a command in the foreground may take to start what it proposes."""
 OTHER_DELAY_S: Final = 5.0
 """The same for anything else. It is short, because each bystander that starts meanwhile is suspected."""
+_FIRST_BACKOFF_S: Final = 0.1
+_BACKOFF_RESET_S: Final = 10.0
+"""docker doubles its pause before each restart, until the container has run for this long."""
 
 
 class Verdict(Enum):
@@ -58,6 +61,8 @@ class Sighting:
     """Whether the unit has a claim to it from an earlier runner, such as one of release 0.5.0."""
     is_guarded: bool = False
     """Whether it has any other claim, such as another service's."""
+    restart_count: int = 0
+    """How often docker has applied its restart policy since somebody last started it."""
 
 
 @record
@@ -99,9 +104,23 @@ def _judge_other(sighting: Sighting, evidence: Evidence) -> Verdict:
     # Release 0.5.0 has read more syntax, so its claim stands in for a proposal that is lacking.
     if sighting.is_inherited and evidence.is_up and (has_started_with_unit or not evidence.proposed):
         return Verdict.CONFIRMED
+    if evidence.start and _last_request_s(sighting) < evidence.start.began_s - TICK_S:
+        return Verdict.FOREIGN
     if has_started_with_unit and sighting.restarts and not _has_engine_started(sighting, evidence.engine_starts):
         return Verdict.SUSPECTED
     return Verdict.FOREIGN
+
+
+def _last_request_s(sighting: Sighting) -> float:
+    """Return the latest moment at which somebody can have started it. A payload, too, may crash at once."""
+    pause_s = _FIRST_BACKOFF_S
+    moment_s = sighting.started_s
+    for count in range(sighting.restart_count):
+        if pause_s >= _BACKOFF_RESET_S:
+            return moment_s - (sighting.restart_count - count) * _BACKOFF_RESET_S
+        moment_s -= pause_s
+        pause_s *= 2
+    return moment_s
 
 
 def _has_started_with(sighting: Sighting, start: Start | None, delay_s: float) -> bool:

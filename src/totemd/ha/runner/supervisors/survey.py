@@ -1,6 +1,7 @@
 """Compares a unit's proposal with what runs on this host, and works out its claims. Everything here blocks."""
 
 import os
+import re
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -117,6 +118,7 @@ class Finding:
             guest.restarts,
             is_inherited,
             is_guarded=self._is_guarded(guest) and not is_inherited,
+            restart_count=_restart_count(guest),
         )
         verdict, name = judge(sighting, evidence)
         if verdict is Verdict.CONFIRMED:
@@ -169,6 +171,12 @@ class Finding:
         remaining |= {name for name in autostarting if self._of_others.isdisjoint(claims_of([name]))}
         self.suspected &= remaining
         self.suspected -= {name for guest in guests if covered(self.claims, guest) for name in names_of(guest)}
+
+
+def _restart_count(guest: Guest) -> int:
+    """Only the description of a docker container has this number."""
+    found = re.search(r'"RestartCount":(\d+)', guest.description)
+    return int(found[1]) if found else 0
 
 
 def _has_autostart(name: PayloadName) -> bool:

@@ -285,6 +285,10 @@ class Supervised(ServiceSource):
     async def guard(self) -> None:
         """Read the units anew, and guard what is known to be theirs. This must precede each start. Raises OSError."""
         if self._claimants:
+            # compose may read files that have no stamp here, such as those of `include:`.
+            for member in self._claimants.values():
+                if not self._is_up(member.unit.name):
+                    member.proposal.forget_answers()
             # A network file system may show old stamps until the file is opened.
             await self._renew(may_ask=True, rereads=True)
 
