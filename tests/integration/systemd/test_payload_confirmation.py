@@ -1,6 +1,7 @@
 """OWN-42 with Debian's docker and compose: what is confirmed, what is left alone, and what an upgrade keeps."""
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -164,6 +165,39 @@ def test_a_restore_on_a_host_that_has_kept_its_container_keeps_the_pin(request):
         site.wait("it runs", lambda: record()["state"] == "running", 120)
         assert record()["pinned_by"] == ["wrapped.service"]
         assert site.hosts_of("wrapped") == ["hake"]
+
+
+def test_a_bystander_in_a_crash_loop_leaves_a_plain_service_its_failover(request):
+    require(request.node)
+    with ExitStack() as stack:
+        site = Site(stack, WORK_TREE)
+        # The start lasts long enough for the bystander to restart during it, and to be running at its end.
+        wait = "ExecStartPre=sh -c 'test -e /run/slow || exit 0; touch /run/loop/end; sleep 3'"
+        for host in BOTH:
+            text = f"[Service]\n{wait}\nExecStart=/bin/sleep {NUMBERS['store']}\n"
+            site.node(host).write("/etc/systemd/system/plain.service", text)
+        loop = "test -e /loop/calm || exit 1; until rm /loop/end; do sleep 0.1; done; sleep 0.1"
+        run = f"docker run -d --restart always --name loop -v /run/loop:/loop localhost/app /bin/sh -c '{loop}'"
+        site.shell("hake", f"touch /run/slow && {run}")
+
+        def restarts():
+            return int(site.shell("hake", "docker inspect -f '{{.RestartCount}}' loop"))
+
+        site.wait("it is in a crash loop", lambda: restarts() >= 6, 60)
+        site.shell("hake", "touch /run/loop/calm")
+        # After a run of 10 s, docker restarts it without delay.
+        time.sleep(17)
+        before = restarts()
+        site.ctl(f"service add plain --unit plain.service {PLACEMENT}")
+        site.wait("it has restarted with the unit", lambda: restarts() > before, 60)
+        time.sleep(8)
+        assert "unguarded" not in site.status("plain")
+        with faults.powered_off(site, site.node("hake")):
+            site.wait(
+                "ling runs it",
+                lambda: "active" in site.shell("ling", "systemctl is-active plain", check=False).split(),
+                120,
+            )
 
 
 def test_an_upgrade_keeps_the_guard_of_a_running_project_and_frees_its_bystander(request):
