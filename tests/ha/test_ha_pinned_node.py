@@ -61,3 +61,15 @@ def test_a_standby_advises_the_name_that_the_owner_suspects(host):
     warnings = warnings_of(host.manage(unit, stored=SUSPECTED))
     assert "--payload docker:web" in warnings
     assert "KIND:NAME" not in warnings
+
+
+@pytest.mark.parametrize(("policy", "dormant"), [("always", ("docker:web",)), ("no", ())])
+def test_a_standby_reports_what_a_boot_would_start_until_it_has_the_guard(host, policy, dormant):
+    host.run("web", EARLIER, policy=policy)
+    host.run("bystander", EARLIER)
+    host.container("web", running=False)
+    supervised = host.manage(unit_of("docker start web"))
+    assert report_of(supervised).dormant == dormant
+    supervised.recall((UnitPayload(UNIT, "docker:web", is_confirmed=True),), ())
+    look(supervised)
+    assert report_of(supervised).dormant == ()

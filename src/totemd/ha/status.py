@@ -18,6 +18,7 @@ from totemd.ha.core.model.observation import (
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK
+from totemd.ha.core.placing.dormancy import dormancy_warning
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.layout import Destination, partners_of
 from totemd.ha.core.placing.plan import destinations
@@ -503,7 +504,10 @@ class View(Cluster):
         # A copy is named before a forecast, and so is a node that cannot report.
         if cause and cause.effect is not Effect.BARS and (is_owner or has_copy or nodeid in self.absent_stores):
             cause = None
-        conditions = shown_conditions(map(self._with_safe_advice, report.conditions), definition.acknowledged, cause)
+        reported = list(map(self._with_safe_advice, report.conditions))
+        if dormant := placement.sightings.dormant.get(nodeid):
+            reported.append(dormancy_warning(nodeid, dormant))
+        conditions = shown_conditions(reported, definition.acknowledged, cause)
         warnings = tuple(ServiceWarning(one.id, one.text, one.acknowledged) for one in conditions if one.is_warning)
         texts = [one.text for one in warnings if not one.acknowledged]
         has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))

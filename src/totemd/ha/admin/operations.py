@@ -42,7 +42,7 @@ from totemd.ha.admin.requests import (
 )
 from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
-from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, STRAY_COPY, UNFENCED_DISK, UNOBSERVED, kind_of
+from totemd.ha.core.model.warning_kinds import DORMANT, ESCAPES, MOUNT, STRAY_COPY, UNFENCED_DISK, UNOBSERVED, kind_of
 from totemd.ha.core.placing.balance import is_movable, rebalance
 from totemd.ha.core.placing.layout import Destination
 from totemd.ha.forecast.results import Event, Fate, Forecast
@@ -279,12 +279,15 @@ class Admin:
             # A pin outlasts its node's warning, and is lifted only by name.
             pins = set(view.placement(name).eligibility.pins)
             current = current | pins if ids else current - pins
+            if ids:
+                # A node that was removed from the cluster has no row.
+                current |= {f"{DORMANT}:{nodeid}" for nodeid in view.placement(name).sightings.dormant}
             mounts = [one for one in current | before if kind_of(one) == MOUNT]
             named = {each for one in ids for each in (mounts if one == UNFENCED_DISK else [one])}
             if unknown := sorted(named - current - before):
                 known = ", ".join(sorted(current)) or "none"
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
-            risky = sorted(one for one in current - before if kind_of(one) in (ESCAPES, UNOBSERVED))
+            risky = sorted(one for one in current - before if kind_of(one) in (ESCAPES, UNOBSERVED, DORMANT))
             if risky and not (ids or undo):
                 raise Refused(
                     "invalid",

@@ -62,8 +62,7 @@ def _stored(seen: Observation) -> StoredObservation:
         evidence=seen.evidence,
         ability=seen.ability,
         obstacle=seen.obstacle[:EVIDENCE_LENGTH_MAX],
-        # To all releases, this means a doubt that holds no other node back.
-        has_lapsed=seen.has_lapsed or seen.is_pinned_here,
+        has_lapsed=seen.has_lapsed,
         is_forecast=worst is not None and worst.effect is not Effect.BARS,
         is_pending=seen.is_pending,
         max_age_s=seen.max_age_s,

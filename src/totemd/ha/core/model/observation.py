@@ -41,7 +41,7 @@ class Observation:
     """What is active, or why that is unknown."""
     conditions: tuple[Condition, ...] = ()
     has_lapsed: bool = False
-    """Whether the activity is unknown only because the runner cannot look, after it last saw the service absent."""
+    """Whether the activity is unknown in a way that holds no other node back, as when the runner cannot look."""
     was_present: bool = False
     """Whether the runner cannot look, after it last saw the service present."""
     max_age_s: int = 0
@@ -64,8 +64,13 @@ class Observation:
 
     @property
     def suggests_copy(self) -> bool:
-        """Whether a start on another node could be a second copy, and no pin prevents that start."""
-        return not (self.is_absent or self.has_lapsed or self.is_pinned_here)
+        """Whether a start on another node could be a second copy."""
+        return not (self.is_absent or self.has_lapsed)
+
+    @property
+    def bars_only_others(self) -> bool:
+        """Whether only this node can start the service without adding a copy."""
+        return self.is_pinned_here and self.suggests_copy
 
     @property
     def is_only_suspected(self) -> bool:
@@ -125,10 +130,12 @@ def maybe_present(evidence: str) -> Observation:
     return Observation(Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX])
 
 
-def pinned_here(evidence: str) -> Observation:
-    """The part may be active. A start here would add no second copy, and the pin keeps the other nodes from one."""
+def pinned_here(evidence: str, *, bars_others: bool = True) -> Observation:
+    """The part may be active. A start here would add no second copy."""
     assert evidence
-    return Observation(Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX], is_pinned_here=True)
+    return Observation(
+        Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX], has_lapsed=not bars_others, is_pinned_here=True
+    )
 
 
 def unseen(evidence: str, last: Observation) -> Observation:
@@ -182,7 +189,7 @@ def combine(*parts: Observation) -> Observation:
         most_active.has_lapsed,
         most_active.was_present,
         max_age_s,
-        most_active.is_pinned_here,
+        most_active.is_pinned_here and not any(part.is_unobserved for part in parts),
     )
 
 

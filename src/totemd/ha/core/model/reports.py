@@ -61,6 +61,8 @@ class ManagedUnit:
     """Whether `may_return` was set only for a start, and that has left nothing unguarded (OWN-42)."""
     payloads: tuple[UnitPayload, ...] = ()
     """What the owner record should say about it."""
+    dormant: tuple[str, ...] = ()
+    """Its proposed payloads that have no guard here, and that a boot would start."""
 
     @property
     def is_stateful(self) -> bool:
@@ -163,6 +165,10 @@ class Fitness:
     """As in `Transfer`. An owner record can still tell of a migration long after its receiver has ended."""
     conditions: tuple[Condition, ...] = ()
     """All of them, the gravest first, and the acknowledged ones last."""
+    is_sole_candidate: bool = False
+    """Whether `unobserved` is only for a proposed payload on the pinned node, which may itself start (OWN-42)."""
+    dormant: tuple[str, ...] = ()
+    """Those in `units` for which neither a pin nor an acknowledgement accounts. They count while the node is absent."""
 
 
 @record

@@ -46,6 +46,8 @@ STALLED_STANDBY: Final = "stalled-standby"
 # The kinds of warning about a copy that was stopped, and about a node that cannot tell whether it has one.
 STRAY_COPY: Final = "stray"
 UNOBSERVED: Final = "unobserved"
+DORMANT: Final = "dormant"
+"""The warning about an absent node that may start an unguarded copy at its next boot."""
 LATE_STOP: Final = "late-stop"
 """The warning that an old owner has missed its deadline."""
 UNWATCHED: Final = "unwatched"
@@ -68,4 +70,4 @@ def kind_of(warning: str) -> str:
 
 def is_momentary(warning: str) -> bool:
     """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
-    return kind_of(warning) in (UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK)
+    return kind_of(warning) in (UNOBSERVED, DORMANT, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK)

@@ -90,4 +90,4 @@ def doubts_about(member: Member, pinned_by: Collection[str], *, has_storage: boo
         yield pinned_here(evidence) if may_start else maybe_present(evidence)
     if is_pinned:
         for guest in member.finding.running_suspects:
-            yield pinned_here(about_unconfirmed(guest))
+            yield pinned_here(about_unconfirmed(guest), bars_others=False)

@@ -10,6 +10,7 @@ from totemd.documents import InvalidDocument
 from totemd.errors import OperatorError
 from totemd.ha.core.model.payload_names import PayloadKind, PayloadName
 from totemd.ha.runner.supervisors import engines, guards, podman_store
+from totemd.ha.runner.supervisors.boot import starts_at_boot
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor, claims_of, claims_of_services
 from totemd.ha.runner.supervisors.confirmation import TICK_S, Evidence, Sighting, Start, Verdict, judge
 from totemd.ha.runner.supervisors.engines import Guest
@@ -51,6 +52,8 @@ class Finding:
         """The running guests that may be the unit's, and bar a start."""
         self.running_suspects: list[Guest] = []
         """The running guests that are suspected, whether or not they are proposed."""
+        self.dormant: set[PayloadName] = set()
+        """What is proposed and has no guard, although a boot would start it."""
         self.has_idle_payload = False
         """Whether something that is proposed exists here, and no boot would start it."""
         self.is_certain = True
@@ -103,8 +106,22 @@ class Finding:
             self._suspect(heirs)
             self._forget(guests.values())
         self.suspected -= self.confirmed
+        self._find_dormant(guests.values())
         running = (guest for guest in guests.values() if guest.is_active)
         self.running_suspects = [guest for guest in running if not self.suspected.isdisjoint(names_of(guest))]
+
+    def _find_dormant(self, guests: Iterable[Guest]) -> None:
+        # The owner's own copies are confirmed or suspected.
+        if self._case.is_up:
+            return
+        proposed = self._case.proposal.names
+        guarded = self.claims | self._of_others
+        for guest in guests:
+            if starts_at_boot(guest) and not covered(guarded, guest):
+                self.dormant.update(proposed.intersection(names_of(guest)))
+        # No listing has the guests that are shut off.
+        autostarting = filter(_has_autostart, proposed)
+        self.dormant.update(name for name in autostarting if guarded.isdisjoint(claims_of([name])))
 
     def _judge(self, guest: Guest, evidence: Evidence) -> None:
         names = names_of(guest)

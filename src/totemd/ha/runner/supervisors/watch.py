@@ -339,6 +339,7 @@ class Supervised(ServiceSource):
             escapes=unit.escapes or bool(member.named),
             may_return=may_return,
             lifts_pin=member.is_pinned_for_start and not (may_return or has_remains),
+            dormant=tuple(sorted(map(str, member.finding.dormant))) if member.finding else (),
             payloads=tuple(sorted(member.payloads, key=lambda one: (one.name, one.is_confirmed))),
         )
 
