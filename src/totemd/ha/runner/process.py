@@ -325,6 +325,8 @@ class RunnerProcess:
 
     def _leave(self, reason: str, purpose: Purpose = Purpose.MOVE) -> None:
         self._leaving = True
+        for workload in self._workloads.values():
+            workload.note_exit()
         self._runner.leave(reason, purpose)
         self._wake()
 
@@ -509,6 +511,8 @@ class RunnerProcess:
     def workload(self, name: str, definition: Definition) -> SystemdWorkload:
         workload = self._prepared.pop(name, None) or self._new_workload(name, definition)
         self._workloads[name] = workload
+        if self._leaving:
+            workload.note_exit()
         workload.note_record(self._snapshot.owners.get(name) if self._snapshot else None)
         self._inventory.subscribe(name, workload)
         self._surveyor.introduce(workload)
