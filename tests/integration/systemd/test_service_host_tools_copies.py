@@ -1,9 +1,10 @@
-"""OWN-42 with Debian's docker: an unconfirmed container that runs on the pinned node."""
+"""OWN-42 with Debian's docker: an unconfirmed container on the pinned node, or on an absent one."""
 
 from contextlib import ExitStack
 
 import pytest
 
+from totemd.ha.core.model.paths import NODES
 from totemd_lab.booted import NAMES
 from totemd_lab.booted.supervisors import IMAGE
 from totemd_lab.failover.host_tools.disk import build_disk
@@ -14,6 +15,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900), p
 
 UNIT = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=docker start web\n"
 ADD = "totemctl service add web --unit web.service --prefer hake --watchdog 10"
+TOPES_REPORT = f"cat /etc/totemd/shared{NODES}/3"
 
 
 @pytest.fixture(scope="module")
@@ -52,5 +54,25 @@ def test_a_proposed_container_on_the_pinned_node_bars_the_others_despite_an_ackn
     site.shell("hake", "totemctl service stop web; totemctl service acknowledge web unguarded:web.service")
     wait_for_status(site, "may be the service's runs on node")
     site.shell("hake", "totemctl service set web --prefer ling; totemctl service start web")
+    wait_until_running(site)
+    assert copies(site) == ["hake"]
+
+
+def test_a_start_waits_for_an_absent_node_whose_boot_starts_an_unguarded_copy(site):
+    site.shell("tope", "docker start web")
+    site.attempt("hake", f"{ADD} --no-wait")
+    wait_for_status(site, "may be the service's")
+    # The report that tells of the copy must have reached the other nodes.
+    site.wait("tope has reported", lambda: "docker:web" in site.shell("hake", TOPES_REPORT), 60)
+    site.node("tope").kill()
+    wait_for_status(site, "its next boot may start docker:web")
+    assert copies(site, ["hake", "ling"]) == []
+
+    site.switch_on("tope")
+    site.wait("docker has restarted it", lambda: site.attempt("tope", "docker ps -q | grep -q .")[0] == 0, 90)
+    wait_for_status(site, "may be the service's")
+    assert copies(site) == ["tope"]
+
+    site.shell("tope", "docker stop web")
     wait_until_running(site)
     assert copies(site) == ["hake"]
