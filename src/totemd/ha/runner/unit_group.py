@@ -328,6 +328,12 @@ class UnitGroup:
             # systemd skips the stop command after an interrupted start.
             with trio.move_on_after(limit_s):
                 await self._wait_until(lambda: state.active != "activating")
+        stop = self.supervised.begin_stop(unit.name)
+        await self._run_stop_job(unit, state, limit_s)
+        if stop and state.is_down:
+            self.supervised.end_stop(unit.name, stop)
+
+    async def _run_stop_job(self, unit: Unit, state: UnitState, limit_s: float) -> None:
         if not await self._systemd.is_shutting_down():
             await self._request_stop(unit, state, "replace", limit_s)
             if not (state.has_job and state.is_up):

@@ -38,6 +38,9 @@ def release(context: Context, stop: Stop) -> None:
     last_blame = blame.as_owner(context) if is_own else after_loss(blame.standing(context))
     migration = context.arrival.at_release(context.departure.migration)
     last = replace(context.failback.counted(stored), blame=last_blame, migration=migration)
+    # OWN-42: the stop may have confirmed a payload. Another node's pin is not this one's to change.
+    if is_own and stored.pinned_to in (0, context.nodeid):
+        last = publishing.with_payloads(context, last)
     is_shutdown = stop.purpose is Purpose.SHUTDOWN
     context.ownership.release(stop.reason[:REASON_LENGTH_MAX], context.timer.now, last, for_shutdown=is_shutdown)
 

@@ -97,12 +97,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
     last = context.failback.kept(last, request)
     # These fields say why the mode is manual.
     risks = promises.risks(context) if terms.mode == MANUAL else Risks()
-    returning = returning_units(context.definition, context.workload.units)
-    if not is_running and last.pinned_to == me.nodeid:
-        # The files that tell of the payload may be on a disk that is not mounted now.
-        lifted = {unit.name for unit in context.workload.units if unit.lifts_pin}
-        kept = [name for name in last.pinned_by if name not in lifted]
-        returning = tuple(dict.fromkeys((*kept, *returning)))
+    last = with_payloads(context, last)
     return replace(
         last.followed_by(me, terms, reason[:REASON_LENGTH_MAX]),
         state=state.value,
@@ -112,9 +107,6 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         blame=blame.as_owner(context),
         escapes=risks.escapes,
         may_return=risks.may_return,
-        pinned_to=me.nodeid if returning else 0,
-        pinned_by=returning,
-        payloads=_payloads(context, last),
         unfenced_disk=risks.unfenced_disk,
         power_fenced=risks.needs_power_off and not context.ownership.may_overlap,
         ran_on=me.nodeid if is_running else last.ran_on,
@@ -124,12 +116,31 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
     )
 
 
-def _payloads(context: Context, last: OwnerRecord) -> tuple[UnitPayload, ...]:
-    """Return the confirmed and suspected payloads. Only a node that runs the service can tell that one is gone."""
-    seen = tuple(payload for unit in context.workload.units for payload in unit.payloads)
-    if context.state is State.RUNNING:
-        return seen
-    return tuple(dict.fromkeys((*last.payloads, *seen)))
+def with_payloads(context: Context, last: OwnerRecord) -> OwnerRecord:
+    """Update the payloads and the pin together, so that a pin never ends before its confirmation is stored."""
+    units = context.workload.units
+    nodeid = context.process.me.nodeid
+    payloads = tuple(payload for unit in units for payload in unit.payloads)
+    returning = returning_units(context.definition, units)
+    # Only a node that runs the service can tell that a payload is gone.
+    if context.state is not State.RUNNING:
+        lifted = {unit.name for unit in units if unit.lifts_pin}
+        # A confirmation would end the wait for an absent node, which gets no guard.
+        if context.placement.eligibility.missed_nodes:
+            payloads = tuple(payload for payload in payloads if not payload.is_confirmed)
+            lifted = set()
+        payloads = _merged(last.payloads, payloads)
+        if last.pinned_to == nodeid:
+            # The files that tell of the payload may be on a disk that is not mounted now.
+            kept = [name for name in last.pinned_by if name not in lifted]
+            returning = tuple(dict.fromkeys((*kept, *returning)))
+    return replace(last, pinned_to=nodeid if returning else 0, pinned_by=returning, payloads=payloads)
+
+
+def _merged(stored: tuple[UnitPayload, ...], seen: tuple[UnitPayload, ...]) -> tuple[UnitPayload, ...]:
+    """Return both, without the suspicions that a confirmation has replaced."""
+    both = dict.fromkeys((*stored, *seen))
+    return tuple(one for one in both if one.is_confirmed or replace(one, is_confirmed=True) not in both)
 
 
 def is_write_late(context: Context) -> bool:

@@ -58,7 +58,7 @@ class ManagedUnit:
     may_return: bool = False
     """Whether another supervisor is known to start its payload at a boot, and no guard can prevent that."""
     lifts_pin: bool = False
-    """Whether `may_return` was set only for a start, and that has left nothing unguarded (OWN-42)."""
+    """Whether a start or a stop has shown that `may_return` has no cause left (OWN-42)."""
     payloads: tuple[UnitPayload, ...] = ()
     """What the owner record should say about it."""
     dormant: tuple[str, ...] = ()

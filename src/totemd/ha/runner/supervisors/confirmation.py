@@ -1,4 +1,4 @@
-"""Decides whose a running container or guest is, from a proposal and from when it has started (OWN-42).
+"""Decides whose a running container or guest is, from a proposal and from when it has started or ended (OWN-42).
 
 Times are seconds on systemd's monotonic clock.
 """
@@ -83,6 +83,19 @@ def judge(sighting: Sighting, evidence: Evidence) -> tuple[Verdict, PayloadName]
     if fitting:
         return _judge_proposed(sighting, evidence), fitting[0]
     return _judge_other(sighting, evidence), sighting.names[0]
+
+
+def confirmed_by_stop(
+    ended: Iterable[Sighting], proposed: Collection[PayloadName], running: Collection[PayloadName]
+) -> set[PayloadName]:
+    """Return what has stopped with a unit. The processes of `ended` ran just before its stop, and not after it."""
+    confirmed = set()
+    for sighting in ended:
+        fitting = [name for name in sighting.names if name in proposed]
+        # Its engine may have restarted it, or its compose service may have another container.
+        if fitting and not sighting.is_guarded and fitting[0] not in running:
+            confirmed.add(fitting[0])
+    return confirmed
 
 
 def _judge_proposed(sighting: Sighting, evidence: Evidence) -> Verdict:

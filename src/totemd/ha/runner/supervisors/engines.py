@@ -130,6 +130,11 @@ def _started_s(pid: int) -> float:
     return monotonic_s(ticks) if ticks else 0.0
 
 
+def still_runs(guest: Guest) -> bool:
+    """Return whether the main process that a listing has found is alive. Asks only the kernel, and does not block."""
+    return bool(guest.started_s) and _started_s(guest.pid) == guest.started_s
+
+
 def _with_labels(guest: Guest, labels: Mapping[str, str]) -> Guest:
     project = labels.get("com.docker.compose.project", "")
     service = labels.get("com.docker.compose.service", "")

@@ -11,6 +11,7 @@ from totemd.ha.runner.supervisors.proposals import Proposal
 from totemd.ha.runner.supervisors.survey import (
     Case,
     Finding,
+    UnitStop,
     parse_all,
 )
 from totemd.ha.runner.units import Unit
@@ -50,7 +51,9 @@ class Member:
         self.attempt: Start | None = None
         """This runner's last start of it, for when systemd has unloaded the unit."""
         self.is_pinned_for_start = False
-        """Whether the start is the only cause for the pin in the owner record."""
+        """Whether the pin in the owner record has no cause but a start, or suspects that a stop has confirmed."""
+        self.stop: UnitStop | None = None
+        """Its last stop, until a look has judged it."""
         self.stored: set[UnitPayload] = set()
         self.added: set[UnitPayload] = set()
         self.dropped: set[UnitPayload] = set()
@@ -93,6 +96,10 @@ class Member:
         after = self._entries(finding.confirmed, finding.suspected)
         self.added = ((self.added | (after - before)) - (before - after)) - self.stored
         self.dropped = ((self.dropped | (before - after)) - (after - before)) & self.stored
+        if case.stop and case.stop is self.stop:
+            self.stop = None
+            if case.stop.may_lift_pin and finding.confirmed - case.confirmed and not finding.suspected:
+                self.is_pinned_for_start = True
 
     def _entries(self, confirmed: Iterable[PayloadName], suspected: Iterable[PayloadName]) -> set[UnitPayload]:
         entries = {UnitPayload(self.unit.name, str(name), is_confirmed=True) for name in confirmed}
@@ -100,7 +107,8 @@ class Member:
 
     def case(self, *, is_up: bool) -> Case:
         named = self.named | self.proposal.named
-        return Case(self.holder, self.proposal, named, self.confirmed, self.suspected, frozenset(self.disowned), is_up)
+        disowned = frozenset(self.disowned)
+        return Case(self.holder, self.proposal, named, self.confirmed, self.suspected, disowned, is_up, stop=self.stop)
 
     @property
     def may_confirm(self) -> bool:

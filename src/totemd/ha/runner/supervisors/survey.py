@@ -12,11 +12,30 @@ from totemd.ha.core.model.payload_names import PayloadKind, PayloadName
 from totemd.ha.runner.supervisors import engines, guards, podman_store
 from totemd.ha.runner.supervisors.boot import starts_at_boot
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor, claims_of, claims_of_services
-from totemd.ha.runner.supervisors.confirmation import TICK_S, Evidence, Sighting, Start, Verdict, judge
+from totemd.ha.runner.supervisors.confirmation import (
+    TICK_S,
+    Evidence,
+    Sighting,
+    Start,
+    Verdict,
+    confirmed_by_stop,
+    judge,
+)
 from totemd.ha.runner.supervisors.engines import Guest
 from totemd.ha.runner.supervisors.listing import covered, list_covered
 from totemd.ha.runner.supervisors.proposals import Proposal
 from totemd.record import record
+
+
+@record
+class UnitStop:
+    """A stop of a unit, with its proposal from before. The unit's files may be unmounted afterwards."""
+
+    guests: tuple[Guest, ...]
+    """The unconfirmed guests that ran just before it. Once it is over, only those that have ended."""
+    proposed: frozenset[PayloadName]
+    may_lift_pin: bool
+    """False if the unit also starts something that no guard can cover."""
 
 
 @record
@@ -38,6 +57,8 @@ class Case:
     engine_starts: tuple[Start, ...] = ()
     has_setting: bool = False
     """Whether the service names its payloads. That replaces all that is confirmed, for each of its units."""
+    stop: UnitStop | None = None
+    """A stop that is over, and has yet to be judged."""
 
 
 class Finding:
@@ -87,6 +108,8 @@ class Finding:
         sought = claims_of(proposed - case.confirmed) | claims_of(case.suspected) | self._inherited
         if case.is_new_start:
             sought |= claims_of(case.confirmed)
+        if case.stop:
+            sought |= claims_of(case.stop.proposed)
         found = engines.find(sought)
         self.is_certain = not (found.silent or found.unidentified)
         guests = {(guest.supervisor, guest.name): guest for guest in found.guests}
@@ -99,6 +122,8 @@ class Finding:
                 self._judge(guest, evidence)
             elif not guest.restarts and not proposed.isdisjoint(names_of(guest)):
                 self.has_idle_payload = True
+        if case.stop and self.is_certain:
+            self._judge_stop(case.stop, guests.values())
         heirs = [guest for guest in guests.values() if guest.is_active and covered(self._inherited, guest)]
         if self.is_certain:
             self._narrow_inherited(guests.values())
@@ -147,6 +172,13 @@ class Finding:
         is_left = self._case.proposal.has_unnamed and name in self.suspected
         if is_proposed or is_left:
             self.unconfirmed.append(guest)
+
+    def _judge_stop(self, stop: UnitStop, guests: Iterable[Guest]) -> None:
+        running = {name for guest in guests if guest.is_active for name in names_of(guest)}
+        ended = [
+            Sighting(names_of(one), one.started_s, is_guarded=covered(self._of_others, one)) for one in stop.guests
+        ]
+        self.confirmed |= confirmed_by_stop(ended, stop.proposed, running)
 
     @property
     def _is_resolved(self) -> bool:

@@ -14,7 +14,7 @@ from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
-from totemd.ha.runner.supervisors import guards
+from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import claims_of
 from totemd.ha.runner.supervisors.confirmation import OTHER_DELAY_S, PROPOSED_DELAY_S, Start
 from totemd.ha.runner.supervisors.doubts import about_unconfirmed, doubts_about, unguarded, warning_cause
@@ -23,6 +23,7 @@ from totemd.ha.runner.supervisors.member import Member, Phase, units_for_named
 from totemd.ha.runner.supervisors.proposals import Proposal, may_hand_over, propose
 from totemd.ha.runner.supervisors.survey import (
     Case,
+    UnitStop,
     ask_compose,
     has_any_engine_run,
     survey,
@@ -409,6 +410,22 @@ class Supervised(ServiceSource):
         return combine(*doubts)
 
     # Ending
+
+    def begin_stop(self, unit: str) -> UnitStop | None:
+        """Return what the stop of a unit could confirm, for `end_stop`. Neither asks an engine or compose."""
+        member = self._members.get(unit)
+        if member is None or member.finding is None:
+            return None
+        running = tuple(filter(engines.still_runs, member.finding.unconfirmed))
+        proposal = member.proposal
+        return UnitStop(running, frozenset(proposal.names), may_lift_pin=not proposal.why_returning)
+
+    def end_stop(self, unit: str, stop: UnitStop) -> None:
+        """Note that a unit's stop command has finished. The look that verifies the stop confirms what it has ended."""
+        ended = tuple(guest for guest in stop.guests if not engines.still_runs(guest))
+        if ended and unit in self._members:
+            self._members[unit].stop = replace(stop, guests=ended)
+            self._arrange()
 
     async def stop(self, unit: str, patience_s: float) -> None:
         """Stop what a unit has left running, and kill it if that takes too long. Raises OSError."""
