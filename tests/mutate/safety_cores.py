@@ -66,7 +66,9 @@ CORES = {
         "ha/test_ha_qemu_handover.py",
     ),
     "supervisors": Core(
-        "ha/runner/supervisors", "ha/test_ha_confirmation.py ha/test_ha_supervisors.py", "ha/test_ha_engines.py"
+        "ha/runner/supervisors",
+        "ha/test_ha_confirmation.py ha/test_ha_stop_confirmation.py ha/test_ha_supervisors.py",
+        "ha/test_ha_engines.py",
     ),
     "copy": Core(
         "ha/runner/guests/qemu/diskless.py ha/runner/guests/qemu/transfer.py",
