@@ -1,7 +1,7 @@
 """Runs agents and storage tools, which may hang."""
 
 import os
-import pwd
+import shutil
 import signal
 import subprocess
 import time
@@ -11,6 +11,7 @@ from threading import Event
 from typing import BinaryIO, Final, NamedTuple
 
 from totemd.errors import OperatorError
+from totemd.ha.accounts import Account
 from totemd.host.portability import anonymous_file, stop_growth
 from totemd.host.shortage.failures import lacking
 
@@ -57,11 +58,8 @@ def _wait(process: subprocess.Popen[bytes], timeout_s: float, stop: Event | None
     return process.wait(max(0, deadline - time.monotonic()))
 
 
-def _account(user: str) -> pwd.struct_passwd:
-    try:
-        return pwd.getpwnam(user)
-    except KeyError:
-        raise OperatorError(f"there is no user {user}") from None
+def is_installed(program: str) -> bool:
+    return shutil.which(program, path=_ENVIRONMENT["PATH"]) is not None
 
 
 def run(
@@ -72,15 +70,15 @@ def run(
     text_in: str = "",
     stop: Event | None = None,
     directory: str | None = None,
-    user: str = "",
+    account: Account | None = None,
 ) -> Outcome:
     """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError.
 
     The program gets SIGTERM once `stop` is set.
     """
-    account = _account(user) if user else None
-    if account:
-        environment = {"HOME": account.pw_dir, **(environment or {})}
+    credentials = account.resolve() if account and account != Account() else None
+    if credentials and credentials.home:
+        environment = {"HOME": credentials.home, **(environment or {})}
     with _capture() as output, _capture() as errors, _capture() as given:
         os.pwrite(given.fileno(), text_in.encode(), 0)
         try:
@@ -92,9 +90,9 @@ def run(
                 env={**_ENVIRONMENT, **(environment or {})},
                 process_group=0,
                 cwd=directory,
-                user=account.pw_uid if account else None,
-                group=account.pw_gid if account else None,
-                extra_groups=os.getgrouplist(user, account.pw_gid) if account else None,
+                user=credentials.uid if credentials else None,
+                group=credentials.gid if credentials else None,
+                extra_groups=credentials.groups if credentials else None,
             )
         except OSError as error:
             if lacking(error):

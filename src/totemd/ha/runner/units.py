@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from totemd.ha.accounts import Account
 from totemd.ha.core.model.templates import Payload, instance_of, payload_of
 from totemd.ha.host_files import HOLD_PREFIX
 
@@ -145,6 +146,8 @@ class Unit:
         self.tested_paths = tuple(one[3] for one in tests if one[0].endswith(_PATH_TESTS) and not (one[1] or one[2]))
         user = "" if properties.get("DynamicUser") else properties.get("User", "")
         self.user: str = "" if user.isdecimal() else user
+        account_user = "" if self.is_root else properties["User"]
+        self.account = Account(account_user, properties.get("Group", ""), names("SupplementaryGroups"))
         self.handover: str | None = None
         """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
         self.has_claims = False

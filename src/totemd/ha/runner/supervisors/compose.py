@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from totemd.errors import OperatorError
 from totemd.ha import programs
+from totemd.ha.accounts import Account
 from totemd.ha.runner.supervisors.commands import Files
 from totemd.ha.runner.supervisors.engines import Guest
 
@@ -28,13 +29,18 @@ class Question(NamedTuple):
     """The program and its global options."""
     directory: str
     environment: tuple[tuple[str, str], ...]
-    user: str
-    """Empty for root."""
+    account: Account
     paths: tuple[str, ...]
     """The files that the options name."""
     profiles: tuple[str, ...]
     services: tuple[str, ...]
     has_dependencies: bool
+    project: str = ""
+    """What an option or a variable sets."""
+    project_directory: str = ""
+    """What the options imply."""
+    variables_path: str = ""
+    """The value of --env-file."""
 
 
 class Composition:
@@ -55,6 +61,8 @@ class Composition:
         self._failed_at = -inf
         self.files = Files()
         self._note_files()
+        self.likely_project = self._guess_project()
+        """Stands in for `project` before a start, when compose 1 has no container to tell it by. It claims nothing."""
 
     def _note_files(self) -> None:
         directory = Path(self.question.directory)
@@ -68,6 +76,17 @@ class Composition:
         # Its disk may not be mounted yet.
         if not (self.question.paths or any(map(os.path.isfile, self.files.stamps))):
             self.files.missing.append(str(directory / _DEFAULT_FILES[0]))
+
+    def _guess_project(self) -> str:
+        question = self.question
+        start = Path(question.directory)
+        with_file = filter(_has_default_file, (start, *start.parents))
+        directory = os.path.normpath(question.project_directory or next(with_file, start))
+        path = question.variables_path or os.path.join(directory, ".env")
+        self.files.depend_on(path)
+        value = Files().variables(path, optional=True).get("COMPOSE_PROJECT_NAME", "")
+        name = question.project or value.partition(" #")[0] or os.path.basename(directory)
+        return re.sub(r"[^-_a-z0-9]", "", name.lower())
 
     @property
     def is_unasked(self) -> bool:
@@ -122,13 +141,17 @@ class Composition:
                 ANSWER_S,
                 dict(question.environment),
                 directory=question.directory,
-                user=question.user,
+                account=question.account,
             )
             if not outcome.status:
                 self.failure = ""
                 return outcome.output
         self.failure = f"`compose {words[0]}` fails for it"
         return ""
+
+
+def _has_default_file(folder: Path) -> bool:
+    return any(os.path.isfile(folder / name) for name in _DEFAULT_FILES)
 
 
 def _parse(configuration: str) -> tuple[str, dict[str, dict[str, list[str]]]]:

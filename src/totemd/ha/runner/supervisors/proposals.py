@@ -1,5 +1,6 @@
 """Reads which containers and guests a unit may start. This only proposes: see `confirmation`."""
 
+import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -110,14 +111,20 @@ class Proposal:
         """Whether the unit seems to use docker, podman or libvirt, but does not tell for what."""
         unit = self._unit
         uses_engine = _is_engine(unit.handover or "") or (unit.remains and _needs_supervisor(unit))
-        return uses_engine and not (self._names or self.compositions or self.doubts)
+        return uses_engine and self.is_empty
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing tells what the unit starts."""
+        return not (self._names or self.compositions or self.doubts)
 
     def may_return_beside(self, confirmed: Collection[PayloadName]) -> bool:
         """Return whether the unit may start something else, with a restart policy or autostart."""
         if any(returns and name not in confirmed for name, returns in self._names.items()):
             return True
         for one in self.compositions:
-            known = {name.service for name in confirmed if one.project in ("", name.name)}
+            project = one.project or one.likely_project
+            known = {name.service for name in confirmed if name.name == project}
             if one.returning - known or not one.services:
                 return True
         return False
@@ -342,15 +349,21 @@ def _question(command: Command, unit: Unit) -> Question | None:
         given = assignments(unit.environment).keys()
         variables = {name: value for name, value in variables.items() if name in given or name.startswith("COMPOSE_")}
     paths = options.all("-f", "--file", "--env-file") + variables.get("COMPOSE_FILE", "").split(":")
+    files = options.all("-f", "--file") or variables.get("COMPOSE_FILE", "").split(":")
+    directory = options.last("--project-directory") or (files[0] and os.path.dirname(command.path(files[0])))
+    variables_path = options.last("--env-file")
     return Question(
         call,
         command.directory,
         tuple(variables.items()),
-        "" if unit.is_root else unit.user,
+        unit.account,
         tuple(map(command.path, filter(None, paths))),
         (*options.all("--profile"), *variables.get("COMPOSE_PROFILES", "").split(",")),
         tuple(_services(arguments)),
         has_dependencies=verb == "up" and "--no-deps" not in arguments,
+        project=options.last("-p", "--project-name") or variables.get("COMPOSE_PROJECT_NAME", ""),
+        project_directory=directory and command.path(directory),
+        variables_path=variables_path and command.path(variables_path),
     )
 
 
