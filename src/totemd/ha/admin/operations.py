@@ -66,6 +66,8 @@ REPORTS_S: Final = 10.0
 
 This includes the time that totemd-services may need to start on those nodes.
 """
+START_PIN_S: Final = 30.0
+"""Seconds to wait for the end of a pin that only covers a start (OWN-42)."""
 
 _RESTARTS: Final = Feature("restarts", Release(0, 3))
 _OWN_MAINTENANCE: Final = Feature("the maintenance of one service", Release(0, 3))
@@ -330,6 +332,7 @@ class Admin:
         plan: list[PlannedMove] = []
         warnings: list[str] = []
         self._wait_for_report(name, nodeid)
+        self._wait_while(partial(_is_pinned_for_start, name=name), START_PIN_S)
         answers = try_guests(self._access, self.view(), [name], nodeid).get(name, {})
 
         def decide(view: View) -> Writes:
@@ -471,6 +474,7 @@ class Admin:
 
         A repeat tries the moves again that the node has given up.
         """
+        self._wait_while(partial(_has_pin_for_start, nodeid=nodeid), START_PIN_S)
         before = self.view_for_forecast()
         moved = before.owned_by(nodeid)
         plan: list[PlannedMove] = []
@@ -546,12 +550,18 @@ class Admin:
 
         The report may still be missing if the node has just booted.
         """
-        until = time.monotonic() + REPORTS_S
+
+        def is_missing(view: View) -> bool:
+            expected = view.ring.quorate and nodeid in view.members and name in view.snapshot.definitions
+            return expected and nodeid not in view.placement(name).sightings.fitness
+
+        self._wait_while(is_missing, REPORTS_S)
+
+    def _wait_while(self, holds: Callable[[View], bool], limit_s: float) -> None:
+        until = time.monotonic() + limit_s
         while time.monotonic() < until:
             polled_at = time.monotonic()
-            view = self.view()
-            expected = view.ring.quorate and nodeid in view.members and name in view.snapshot.definitions
-            if not expected or nodeid in view.placement(name).sightings.fitness:
+            if not holds(self.view()):
                 return
             pause(polled_at, POLL_S)
 
@@ -618,6 +628,20 @@ def _why_not_spread(plan: Collection[PlannedMove], versions: Mapping[str, int], 
     if failures and not texts:
         raise Refused("failed", "\n".join(failures))
     return "".join(texts)
+
+
+def _is_pinned_for_start(view: View, name: str) -> bool:
+    """Return whether a service has a pin that will end by itself. The owner warns of any other."""
+    if not (view.ring.quorate and name in view.snapshot.definitions):
+        return False
+    placement = view.placement(name)
+    pins = placement.eligibility.pins
+    report = placement.sightings.fitness.get(placement.standing.owner)
+    return bool(pins) and report is not None and not any(warning.id in pins for warning in report.warnings)
+
+
+def _has_pin_for_start(view: View, nodeid: NodeId) -> bool:
+    return any(_is_pinned_for_start(view, name) for name in view.owned_by(nodeid))
 
 
 def _destinations_of_drain(view: View, forecast: Forecast) -> dict[str, Destination]:

@@ -242,7 +242,7 @@ class SystemdWorkload:
         if record is None:
             return
         pinned_by = record.pinned_by if record.pinned_to == self._host.nodeid else ()
-        if self._parts.units.supervised.recall(record.payloads, pinned_by):
+        if self._parts.units.supervised.recall(record.payloads, pinned_by, has_run=bool(record.ran_on)):
             self._observer.reconsider()
             self.wake()
 

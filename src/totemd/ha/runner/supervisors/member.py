@@ -54,6 +54,8 @@ class Member:
         """Whether the pin in the owner record has no cause but a start, or suspects that a stop has confirmed."""
         self.stop: UnitStop | None = None
         """Its last stop, until a look has judged it."""
+        self.is_untried = False
+        """Whether it could use an engine, and no start has yet shown whether it does."""
         self.stored: set[UnitPayload] = set()
         self.added: set[UnitPayload] = set()
         self.dropped: set[UnitPayload] = set()
@@ -83,6 +85,14 @@ class Member:
     @property
     def may_have_claims(self) -> bool:
         return bool(self.is_read or self.named or self.disowned or self.payloads)
+
+    @property
+    def gives_no_hint(self) -> bool:
+        """Whether only a start can show if it has a payload."""
+        return self.proposal.is_empty and not (self.unit.payload or self.unit.is_template or self.stored or self.added)
+
+    def suspect(self, names: Iterable[PayloadName]) -> None:
+        self.added |= self._entries((), names)
 
     def take_stored(self, stored: set[UnitPayload]) -> None:
         self.stored = stored
@@ -122,7 +132,8 @@ class Member:
     def may_start_unguarded(self) -> bool:
         if self.proposal.named:
             return False
-        is_unknown = self.is_read and self.proposal.is_opaque and not self.confirmed
+        may_use_engine = (self.is_read and self.proposal.is_opaque) or (self.is_untried and self.proposal.is_empty)
+        is_unknown = may_use_engine and not self.confirmed
         return is_unknown or self.proposal.may_return_beside(self.confirmed)
 
     def is_lost(self, *, is_up: bool) -> bool:

@@ -29,6 +29,7 @@ from totemd.ha.runner.supervisors.survey import (
     survey,
 )
 from totemd.ha.runner.supervisors.tracker import READ_S, Tracker
+from totemd.ha.runner.supervisors.unannounced import can_use_engine, unguarded_at_boot
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, template_of
 from totemd.host.shortage.threads import in_thread
@@ -79,6 +80,8 @@ class Supervised(ServiceSource):
         self._named: frozenset[PayloadName] = frozenset()
         self._stored: Collection[UnitPayload] = ()
         self._pinned_by: Collection[str] = ()
+        self._has_run = False
+        """Whether the service has run on any node."""
         self._members: dict[str, Member] = {}
         """In the order of stopping."""
         self._claimants: dict[str, Member] = {}
@@ -107,10 +110,11 @@ class Supervised(ServiceSource):
             self._named = named
             self._arrange()
 
-    def recall(self, payloads: Collection[UnitPayload], pinned_by: Collection[str]) -> bool:
+    def recall(self, payloads: Collection[UnitPayload], pinned_by: Collection[str], *, has_run: bool = False) -> bool:
         """Take what the owner record says. `pinned_by` is for this node. Return whether that is news."""
         is_news = (payloads, pinned_by) != (self._stored, self._pinned_by)
         self._pinned_by = pinned_by
+        self._has_run = has_run
         if payloads != self._stored:
             self._stored = payloads
             self._arrange()
@@ -150,12 +154,15 @@ class Supervised(ServiceSource):
     # Examining
 
     def concerns(self, service: Watched) -> bool:
-        return bool(self._claimants or (self._members and service.is_active))
+        return bool(self._claimants or (self._members and service.is_active) or self._opening())
 
     def pause_s(self) -> float:
-        if any(member.phase is Phase.OPENING for member in self._members.values()):
+        if self._opening():
             return STARTING_POLL_S
         return POLL_S if self._concerned() else inf
+
+    def _opening(self) -> list[str]:
+        return [name for name, member in self._members.items() if member.phase is Phase.OPENING]
 
     def _concerned(self) -> dict[str, Member]:
         members = self._members.items()
@@ -183,7 +190,7 @@ class Supervised(ServiceSource):
         """Read the units, look at the host, and install the claims. Raises OSError."""
         if not has_any_engine_run():
             for member in self._members.values():
-                if not member.may_have_claims:
+                if not member.may_have_claims and member.phase is Phase.DUE:
                     member.phase = Phase.SEEN
         members = self._concerned()
         arranged = self._members
@@ -276,7 +283,7 @@ class Supervised(ServiceSource):
         if member.phase is Phase.OPENING and not member.may_start_unguarded:
             member.phase = Phase.DUE
         awaits_proposed = member.phase is Phase.OPENING and not member.suspected
-        delay_s = PROPOSED_DELAY_S if awaits_proposed and not case.proposal.is_opaque else OTHER_DELAY_S
+        delay_s = PROPOSED_DELAY_S if awaits_proposed and not case.proposal.is_empty else OTHER_DELAY_S
         is_over = case.start is None or looked_s > case.start.last_moment_s(delay_s)
         if is_over and member.finding.is_certain:
             member.phase = Phase.SEEN
@@ -292,6 +299,23 @@ class Supervised(ServiceSource):
                     member.proposal.forget_answers()
             # A network file system may show old stamps until the file is opened.
             await self._renew(may_ask=True, rereads=True)
+        for name, member in list(self._members.items()):
+            if member.phase is not Phase.OPENING and not self._is_up(name):
+                member.is_untried = not self._named and member.gives_no_hint and await self._is_untried(member)
+
+    async def _is_untried(self, member: Member) -> bool:
+        """Decide about the next start of a unit that gives no hint. Raises OSError."""
+        was_interrupted = member.unit.name in self._pinned_by and not member.is_pinned_for_start
+        if self._has_run and not was_interrupted:
+            return False
+        with trio.move_on_after(READ_S):
+            if not was_interrupted:
+                return await in_thread(can_use_engine, member.unit.account, limiter=self._asker, abandon_on_cancel=True)
+            # No runner has seen the end of that start, and a boot has restarted whatever it has left.
+            member.suspect(await in_thread(unguarded_at_boot, limiter=self._asker, abandon_on_cancel=True))
+            self._arrange()
+            return True
+        raise OSError("cannot tell whether it may start a container or guest: the host does not respond")
 
     def lacks_files(self, unit: str) -> bool:
         """Return whether `guard` has missed a file that tells what a unit starts."""
@@ -308,12 +332,11 @@ class Supervised(ServiceSource):
             member.phase = Phase.DUE
             if member.may_start_unguarded and not self._named:
                 member.phase = Phase.OPENING
-                member.is_pinned_for_start |= member.unit.name not in self._pinned_by
+                member.is_pinned_for_start |= member.unit.name not in self._pinned_by or member.gives_no_hint
 
     def unrecorded_pins(self) -> list[str]:
         """Return the units that must not start until the owner record pins the service."""
-        opening = (name for name, member in self._members.items() if member.phase is Phase.OPENING)
-        return [name for name in opening if name not in self._pinned_by]
+        return [name for name in self._opening() if name not in self._pinned_by]
 
     async def end_start(self, *, may_ask: bool = True) -> None:
         """Confirm what the units have started since `begin_start`, also if they have failed."""
@@ -322,7 +345,7 @@ class Supervised(ServiceSource):
                 member.attempt = Start(member.attempt.began_s, time.monotonic())
         self.wake()
         # The examinations go on if this fails.
-        if any(member.may_confirm for member in self._claimants.values()):
+        if self._opening() or any(member.may_confirm for member in self._claimants.values()):
             with suppress(OSError):
                 await self._renew(may_ask=may_ask)
 
