@@ -627,6 +627,8 @@ class View(Cluster):
             return State.WAITING, f"the service cannot start while {predecessor}"
         if found.state == State.STARTING and (placement.sightings.strays or awaits_answer):
             return State.WAITING, f"the service cannot start while {self.why_held_back(name)}"
+        if found.state == State.STARTING and (copy := placement.eligibility.why_second_copy(found.owner.nodeid)):
+            return State.WAITING, f"the service cannot start while {copy}"
         if found.state == State.FAILED and not self.in_maintenance(name):
             return State.STOPPING, reason
         return parse_published(found.state), reason

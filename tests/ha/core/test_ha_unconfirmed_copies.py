@@ -8,7 +8,8 @@ from totemd.documents import encode
 from totemd.ha.core.model.observation import CLEAR, combine, pinned_here, unseen
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.core.model.reports import ManagedUnit
-from totemd.ownership.rules import UnitPayload
+from totemd.ownership.rules import Terms, UnitPayload, reservation
+from totemd.ownership.states import State
 from totemd.record import replace
 
 UNIT = "a.service"
@@ -102,3 +103,79 @@ def test_a_confirmed_payload_starts_and_health_names_the_node_that_has_missed_it
     cluster.change(allow=(2,))
     assert cluster.run(10) == [2]
     assert "service_failover.dormant" in findings(cluster)
+
+
+def running_beside_absent_node(dormant, **settings):
+    """The service runs on node 1, which has confirmed docker:web."""
+    cluster, node = running(**settings)
+    node.units = (ManagedUnit(UNIT, payloads=(UnitPayload(UNIT, "docker:web", True),)),)
+    cluster.nodes[3].units = (ManagedUnit(UNIT, dormant=dormant),)
+    cluster.run()
+    cluster.nodes[3].has_runner = False
+    cluster.run()
+    return cluster
+
+
+def test_one_confirmed_payload_does_not_excuse_another():
+    cluster = running_beside_absent_node(("docker:db", "docker:web"))
+    cluster.change(started=False)
+    cluster.run()
+    cluster.change(started=True)
+    assert cluster.run(100) == []
+
+
+def test_a_restart_in_place_waits_too_because_it_may_confirm_a_new_payload():
+    cluster = running_beside_absent_node(("docker:db",))
+    assert cluster.nodes[1].state is State.RUNNING
+    cluster.nodes[1].state = State.FAILED
+    assert cluster.run(10) == []
+    assert status(cluster).state == State.WAITING
+    assert "acknowledge web dormant:3" in status(cluster).reason
+    cluster.nodes[3].has_runner = True
+    assert cluster.run(10) == [1]
+
+
+@pytest.mark.parametrize(("has_run", "starts"), [(False, []), (True, [1])])
+def test_with_names_only_the_first_start_waits(has_run, starts):
+    cluster = running_beside_absent_node(("docker:db",), payloads=("docker:db",))
+    cluster.change(started=False)
+    cluster.run()
+    if not has_run:
+        cluster.put(f"{OWNERS}/web", encode(replace(cluster.record, ran_on=0)))
+    cluster.change(started=True)
+    assert cluster.run(100) == starts
+
+
+def test_a_pin_accounts_only_for_the_dormant_copy_of_the_pinned_node():
+    cluster = pinned_to_first_node(CLEAR)
+    for node in cluster.nodes.values():
+        node.units = (ManagedUnit(UNIT, dormant=("docker:web",)),)
+    cluster.run()
+    assert [cluster.snapshot.fitness[nodeid]["web"].dormant for nodeid in (1, 2)] == [(), ("docker:web",)]
+
+
+def test_a_node_that_has_claimed_does_not_start_beside_a_payload_that_is_reported_meanwhile():
+    cluster = pinned_to_first_node(CLEAR)
+    cluster.change(started=True, allow=(2,), acknowledged=(f"unguarded:{UNIT}",))
+    for _ in range(100):
+        assert cluster.run(0.1, steps=1) == []
+        if cluster.record.owner.instance:
+            break
+    assert cluster.record.owner == cluster.nodes[2].me
+    cluster.nodes[2].store_hangs = True
+    cluster.nodes[1].probed = PROPOSED
+    assert cluster.run() == []
+    cluster.nodes[2].store_hangs = False
+    assert cluster.run(10) == []
+    assert status(cluster).state == State.WAITING
+
+
+def test_an_active_copy_is_adopted_despite_an_absent_node():
+    cluster = with_absent_node("docker:web")
+    cluster.put(f"{OWNERS}/web", encode(reservation(1, Terms())))
+    cluster.change(started=True, adopt=1)
+    cluster.nodes[1].state = State.STRAY
+    # Only what a runner finds at its first look is adopted.
+    cluster.nodes[1].restart()
+    assert cluster.run(200, steps=200) == []
+    assert cluster.nodes[1].state is State.RUNNING

@@ -125,7 +125,7 @@ class Eligibility:
             return "the node cannot write to the shared files"
         if self.pins and (pin := self._why_pinned(nodeid)):
             return pin
-        if copy := self._why_second_copy(nodeid):
+        if copy := self.why_second_copy(nodeid):
             return copy
         if fitness is None:
             return NOT_EXAMINED
@@ -167,7 +167,7 @@ class Eligibility:
                 missed.append(nodeid)
         return missed
 
-    def _why_second_copy(self, nodeid: NodeId) -> str:
+    def why_second_copy(self, nodeid: NodeId) -> str:
         """Return which other node's proposed payload rules out a start on this one, or ""."""
         for other in self._sightings.sole_candidates:
             if other != nodeid:
