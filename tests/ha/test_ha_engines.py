@@ -7,6 +7,7 @@ import subprocess
 import threading
 import time
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -14,14 +15,17 @@ from unit_models import make_unit
 
 from totemd.ha import host_files, programs
 from totemd.ha.core.model.conditions import Effect
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, Activity
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import unit_group
 from totemd.ha.runner.scope import Member, Role
+from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.supervisors import commands, engines, guards, podman, podman_store, tracker
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.unit_group import UnitGroup
+from totemd.ha.runner.workload import SystemdWorkload
 
 UNIT = "app.service"
 SHOP = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
@@ -349,8 +353,12 @@ def test_a_shutdown_of_the_host_ends_the_wait_for_an_engine(frozen_docker):
 
 def test_a_runner_that_is_to_exit_waits_for_an_engine_only_for_a_time(frozen_docker, monkeypatch):
     monkeypatch.setattr(unit_group, "EXIT_WAIT_S", 0.05)
-    groups = []
-    assert stop_with(frozen_docker, lambda _: groups[0].note_exit(), groups.append)
+    workload = SystemdWorkload("app", Definition(Resources()), Mock(scheduler=Scheduler(None, print)), None)
+
+    def prepare(group):
+        monkeypatch.setattr(workload._parts.units, "note_exit", group.note_exit)
+
+    assert stop_with(frozen_docker, lambda _: workload.note_exit(), prepare)
     assert observe(frozen_docker).is_present
 
 

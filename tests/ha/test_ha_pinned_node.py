@@ -19,6 +19,7 @@ def test_a_proposed_container_bars_no_start_on_the_pinned_node_and_keeps_the_pin
     supervised.recall((), [UNIT])
     assert supervised.suspicion().activity is Activity.UNKNOWN
     assert supervised.suspicion().bar is None
+    assert supervised.suspicion().bars_only_others
     supervised.begin_start([UNIT])
     host.start = START
     trio.run(supervised.end_start)
@@ -49,6 +50,7 @@ def test_a_running_suspect_makes_the_pinned_node_unknown_but_fails_no_stop(host)
     supervised.recall(SUSPECTED, [UNIT])
     assert supervised.suspicion().activity is Activity.UNKNOWN
     assert supervised.suspicion().bar is None
+    assert not supervised.suspicion().suggests_copy
     assert trio.run(supervised.observe) == CLEAR
     host.container("web", running=False)
     look(supervised)

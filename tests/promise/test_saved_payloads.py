@@ -3,12 +3,15 @@
 import subprocess
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from lonely_files import LonelyFiles
+from totemd.admin.disasters import backup as backing_up
 from totemd.admin.disasters.backup_file import Manifest, SavedNode, open_backup, write_backup
 from totemd.admin.disasters.saved_payloads import restore_records, saved_records
+from totemd.admin.progress import Progress
 from totemd.client import FileEntry, open_files
 from totemd.client.errors import Refused
 from totemd.documents import decode, encode
@@ -70,3 +73,17 @@ def test_only_pins_and_payloads_are_restored_and_only_before_the_definitions(bac
         files.put(f"{DEFINITIONS}/shop", encode(DEFINITION))
         with pytest.raises(Refused):
             files.put(f"{OWNERS}/other", data, if_version=0)
+
+
+def test_a_backup_of_a_store_has_its_pins(backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    again = tmp_path / "again.backup"
+    with LonelyFiles(tmp_path) as store, open_files(store.socket) as files, open_backup(backup) as opened:
+        restore_records(opened.items, files)
+        files.put("/zebra", b"is listed after the owner records")
+        monkeypatch.setattr(backing_up, "_from_daemon", lambda _: opened.manifest)
+        daemon = Mock(welcome=Mock(nodeid=files.status()["nodeid"]))
+        with again.open("wb") as out:
+            backing_up.Snapshot(daemon, files).write(out, Progress(print))
+    with open_backup(again) as opened:
+        records = [decode(OwnerRecord, item.read()) for item in opened.items if item.names[-1:] == ("shop",)]
+    assert records == [PINNED.for_backup()]
