@@ -3,8 +3,9 @@
 import json
 
 import pytest
-from test_ha_supervisors import START, confirmed, host, report_of, unit_of
+from test_ha_supervisors import START, confirmed, host, look, report_of, unit_of
 
+from totemd.errors import OperatorError
 from totemd.ha.runner.supervisors import engines
 
 __all__ = ["host"]
@@ -55,6 +56,21 @@ def test_a_container_is_dormant_if_dockerd_would_start_it(host, policy, state, i
 def test_a_running_container_is_dormant_whatever_its_last_stop_was(host):
     docker_container(host, "unless-stopped", running=True, stopped_by_hand=True)
     assert report_of(host.manage(unit_of("docker start web"))).dormant == ("docker:web",)
+
+
+def test_a_look_that_fails_leaves_a_dormant_container_reported(host, monkeypatch):
+    def fail(_claims):
+        raise OperatorError("the engine does not answer")
+
+    docker_container(host, "always", running=True)
+    supervised = host.manage(unit_of("docker start web"))
+    with monkeypatch.context() as patches:
+        patches.setattr(engines, "find", fail)
+        look(supervised)
+    assert report_of(supervised).dormant == ("docker:web",)
+    docker_container(host, "no", running=True)
+    look(supervised)
+    assert report_of(supervised).dormant == ()
 
 
 @pytest.fixture

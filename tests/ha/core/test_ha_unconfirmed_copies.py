@@ -5,8 +5,9 @@ from test_ha_decisions import RunnerWorld, running
 from test_ha_observation import findings, status
 
 from totemd.documents import encode
+from totemd.ha.core.model.definitions import Policy
 from totemd.ha.core.model.observation import CLEAR, combine, pinned_here, unseen
-from totemd.ha.core.model.paths import OWNERS
+from totemd.ha.core.model.paths import OWNERS, POLICY
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ownership.rules import Terms, UnitPayload, reservation
 from totemd.ownership.states import State
@@ -133,6 +134,16 @@ def test_a_restart_in_place_waits_too_because_it_may_confirm_a_new_payload():
     assert "acknowledge web dormant:3" in status(cluster).reason
     cluster.nodes[3].has_runner = True
     assert cluster.run(10) == [1]
+
+
+def test_a_drain_leaves_the_service_running_while_no_other_node_may_start_it():
+    cluster = running_beside_absent_node(("docker:db",))
+    cluster.put(POLICY, encode(Policy(drained=(1,))))
+    assert cluster.run(100) == []
+    assert cluster.nodes[1].state is State.RUNNING
+    cluster.nodes[3].has_runner = True
+    assert len(cluster.run(10)) == 1
+    assert cluster.nodes[1].state is not State.RUNNING
 
 
 @pytest.mark.parametrize(("has_run", "starts"), [(False, []), (True, [1])])

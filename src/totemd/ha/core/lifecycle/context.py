@@ -186,7 +186,8 @@ class Context:
         """Whether a move would only end the service, because no other node would take it (OWN-33)."""
         if self.placement.sightings.strays:
             return self.state in SUPERVISED
-        return bool(self.placement.sightings.unobserved) and self.copy.has_started
+        is_barred_elsewhere = self.placement.sightings.unobserved or self.placement.eligibility.missed_nodes
+        return bool(is_barred_elsewhere) and self.copy.has_started
 
     # Migrations and maintenance
 

@@ -100,6 +100,9 @@ class Member:
         self.dropped &= stored
 
     def take_finding(self, case: Case, finding: Finding) -> None:
+        # What an engine has not told this time may still start at the next boot.
+        if self.finding and not finding.is_certain and not case.is_up:
+            finding.dormant |= self.finding.dormant - finding.confirmed
         self.finding = finding
         self.disowned |= case.confirmed - finding.confirmed
         before = self._entries(case.confirmed, case.suspected)
