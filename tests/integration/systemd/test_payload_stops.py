@@ -4,7 +4,7 @@ import json
 from contextlib import ExitStack
 
 import pytest
-from test_payload_confirmation import BOTH, NO_RUNNER, PLACEMENT, Site, unit
+from test_payload_confirmation import BOTH, NO_RUNNER, PLACEMENT, WRAPPED, Site, unit
 
 from totemd_lab.booted import WORK_TREE
 from totemd_lab.requirements import require
@@ -56,3 +56,20 @@ def test_an_adopted_project_fails_over_once_it_has_stopped_with_its_unit(request
         site.wait_until_on("hake", ["proxy"])
         assert site.hosts_of("blog") == ["ling"]
         assert not any(watchdog.expired for watchdog in site.watchdogs)
+
+
+def test_a_restart_confirms_a_container_that_ran_before_the_first_start(request):
+    require(request.node)
+    with ExitStack() as stack:
+        site = Site(stack, WORK_TREE)
+        text = f"{ORDER}{unit('/', 'docker start wrapped')}ExecStop=docker stop wrapped\n"
+        site.node("hake").write("/etc/systemd/system/wrapped.service", text)
+        site.shell("hake", f"{WRAPPED} && systemctl start wrapped")
+        site.node("ling").write("/etc/systemd/system/wrapped.service", text)
+        site.shell("ling", WRAPPED.replace("run -d", "create"))
+        site.ctl(f"service add wrapped --unit wrapped.service {PLACEMENT}")
+        site.wait("it is suspected", lambda: "--payload docker:wrapped" in site.status("wrapped"), 60)
+        site.ctl("service restart wrapped")
+        site.wait_for_guards(["wrapped"])
+        site.ctl("service move wrapped ling")
+        site.wait_until_on("ling", ["wrapped"])
