@@ -1,4 +1,4 @@
-"""What a unit that gives no hint of a payload may start on this host (OWN-42). Everything here blocks."""
+"""What a unit that gives no hint of a payload may start on this host (OWN-42)."""
 
 import os
 import stat
@@ -26,8 +26,13 @@ SOCKETS: Final = (
 _ALL_CONTAINERS: Final = [Claim(engine, ('"Name":"/.*"',)) for engine in (Supervisor.DOCKER, Supervisor.PODMAN)]
 
 
+def has_engine() -> bool:
+    """Return whether root could use an engine. Looks only at /run and the system's programs."""
+    return can_use_engine(Account())
+
+
 def can_use_engine(account: Account) -> bool:
-    """Return whether a unit could start something on the system-wide docker, podman or libvirt."""
+    """Return whether a unit could start something on the system-wide docker, podman or libvirt. May block."""
     # podman needs no daemon.
     if not account.user and programs.is_installed("podman"):
         return True
@@ -58,7 +63,7 @@ def _may_connect(account: Account, path: Path) -> bool:
 
 
 def unguarded_at_boot() -> set[PayloadName]:
-    """Return everything that a boot would start here, and that is no service's. Raises OSError."""
+    """Return everything that a boot would start here, and that is no service's. Blocks, and raises OSError."""
     guarded = {claim for claims in guards.read_claims().values() for claim in claims}
     try:
         guests = engines.find(_ALL_CONTAINERS).guests

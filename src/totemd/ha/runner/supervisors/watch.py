@@ -29,7 +29,7 @@ from totemd.ha.runner.supervisors.survey import (
     survey,
 )
 from totemd.ha.runner.supervisors.tracker import READ_S, Tracker
-from totemd.ha.runner.supervisors.unannounced import can_use_engine, unguarded_at_boot
+from totemd.ha.runner.supervisors.unannounced import can_use_engine, has_engine, unguarded_at_boot
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, template_of
 from totemd.host.shortage.threads import in_thread
@@ -305,17 +305,23 @@ class Supervised(ServiceSource):
 
     async def _is_untried(self, member: Member) -> bool:
         """Decide about the next start of a unit that gives no hint. Raises OSError."""
-        was_interrupted = member.unit.name in self._pinned_by and not member.is_pinned_for_start
-        if self._has_run and not was_interrupted:
-            return False
-        with trio.move_on_after(READ_S):
-            if not was_interrupted:
-                return await in_thread(can_use_engine, member.unit.account, limiter=self._asker, abandon_on_cancel=True)
-            # No runner has seen the end of that start, and a boot has restarted whatever it has left.
-            member.suspect(await in_thread(unguarded_at_boot, limiter=self._asker, abandon_on_cancel=True))
-            self._arrange()
+        if member.unit.name in self._pinned_by and not member.is_pinned_for_start:
+            await self._suspect_leftovers(member)
             return True
-        raise OSError("cannot tell whether it may start a container or guest: the host does not respond")
+        if self._has_run or not has_engine():
+            return False
+        with trio.move_on_after(POLL_S):
+            return await in_thread(can_use_engine, member.unit.account, limiter=self._asker, abandon_on_cancel=True)
+        # The look-up of its user hangs.
+        return True
+
+    async def _suspect_leftovers(self, member: Member) -> None:
+        """No runner has seen the end of the unit's last start, and a boot has restarted whatever that has left."""
+        with trio.move_on_after(READ_S) as wait:
+            member.suspect(await in_thread(unguarded_at_boot, limiter=self._asker, abandon_on_cancel=True))
+        if wait.cancelled_caught:
+            raise OSError("cannot tell what an interrupted start has left: there is no answer")
+        self._arrange()
 
     def lacks_files(self, unit: str) -> bool:
         """Return whether `guard` has missed a file that tells what a unit starts."""
