@@ -82,7 +82,7 @@ def doubts_about(member: Member, pinned_by: Collection[str], *, has_storage: boo
     if member.finding is None:
         return
     # The pin for a start can end before the other nodes have heard of a doubt.
-    is_pinned = member.unit.name in pinned_by and not member.is_pinned_for_start
+    is_pinned = member.unit.name in pinned_by and not member.may_lift_pin
     # A start would add a second unnamed container, or accept one that has started without its disk.
     may_start = is_pinned and not (member.proposal.has_unnamed or has_storage)
     for guest in member.finding.unconfirmed:

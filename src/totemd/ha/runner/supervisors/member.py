@@ -50,7 +50,7 @@ class Member:
         self.phase = Phase.DUE
         self.attempt: Start | None = None
         """This runner's last start of it, for when systemd has unloaded the unit."""
-        self.is_pinned_for_start = False
+        self.may_lift_pin = False
         """Whether the pin in the owner record has no cause but a start, or suspects that a stop has confirmed."""
         self.stop: UnitStop | None = None
         """Its last stop, until a look has judged it."""
@@ -112,7 +112,7 @@ class Member:
         if case.stop and case.stop is self.stop:
             self.stop = None
             if case.stop.may_lift_pin and finding.confirmed - case.confirmed and not finding.suspected:
-                self.is_pinned_for_start = True
+                self.may_lift_pin = True
 
     def _entries(self, confirmed: Iterable[PayloadName], suspected: Iterable[PayloadName]) -> set[UnitPayload]:
         entries = {UnitPayload(self.unit.name, str(name), is_confirmed=True) for name in confirmed}

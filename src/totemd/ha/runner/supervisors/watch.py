@@ -250,7 +250,7 @@ class Supervised(ServiceSource):
             if member.attempt is attempts[name] and case.is_new_start:
                 self._advance(member, case, began_s)
             if self._has_lasting_cause(member):
-                member.is_pinned_for_start = False
+                member.may_lift_pin = False
         if self._claimants.keys() != {name for name, member in self._members.items() if member.may_have_claims}:
             self._arrange()
 
@@ -305,7 +305,7 @@ class Supervised(ServiceSource):
 
     async def _is_untried(self, member: Member) -> bool:
         """Decide about the next start of a unit that gives no hint. Raises OSError."""
-        if member.unit.name in self._pinned_by and not member.is_pinned_for_start:
+        if member.unit.name in self._pinned_by and not member.may_lift_pin:
             await self._suspect_leftovers(member)
             return True
         if self._has_run or not has_engine():
@@ -338,7 +338,7 @@ class Supervised(ServiceSource):
             member.phase = Phase.DUE
             if member.may_start_unguarded and not self._named:
                 member.phase = Phase.OPENING
-                member.is_pinned_for_start |= member.unit.name not in self._pinned_by or member.gives_no_hint
+                member.may_lift_pin |= member.unit.name not in self._pinned_by or member.gives_no_hint
 
     def unrecorded_pins(self) -> list[str]:
         """Return the units that must not start until the owner record pins the service."""
@@ -368,7 +368,7 @@ class Supervised(ServiceSource):
             unit,
             escapes=unit.escapes or bool(member.named),
             may_return=may_return,
-            lifts_pin=member.is_pinned_for_start and not (may_return or has_remains),
+            lifts_pin=member.may_lift_pin and not (may_return or has_remains),
             dormant=tuple(sorted(map(str, member.finding.dormant))) if member.finding else (),
             payloads=tuple(sorted(member.payloads, key=lambda one: (one.name, one.is_confirmed))),
         )
