@@ -6,7 +6,7 @@ import time
 
 import pytest
 import trio
-from test_ha_move_commands import NAME, admin, files
+from test_ha_move_commands import NAME, admin, files, gather
 from test_ha_supervisors import EARLIER, ONESHOT, UNIT, host, look, report_of, unit_of, warnings_of
 
 from totemd.client.errors import Refused
@@ -107,6 +107,14 @@ def test_an_engine_counts_only_if_the_user_may_use_it(host, socket, monkeypatch)
     assert not is_pinned(User="nobody")
 
 
+@pytest.mark.parametrize("key", ["ExecStartPreEx", "ExecStartEx", "ExecStartPostEx"])
+@pytest.mark.parametrize(("flag", "pins"), [("privileged", [UNIT]), ("no-setuid", [UNIT]), ("ignore-failure", [])])
+def test_a_command_that_ignores_the_user_counts_as_roots(host, key, flag, pins):
+    words = WRAPPER.split()
+    unit = unit_of(WRAPPER, User="nobody", **{key: [(words[0], words, [flag], 0, 0, 0, 0, 0, 0, 0)]})
+    assert begin(host.manage(unit)) == pins
+
+
 @pytest.mark.parametrize("left", ["docker:web", "libvirt:mail", ""])
 def test_after_an_interrupted_start_all_that_a_boot_starts_is_suspected(host, left):
     host.run("brief", EARLIER, policy="no")
@@ -137,3 +145,15 @@ def test_a_move_waits_for_a_pin_unless_the_owner_warns_of_it(admin, files, monke
     files.reports(1, warnings=(Caveat(f"unguarded:{UNIT}", "name it"),))
     with pytest.raises(Refused, match="may return on node 1"):
         getattr(admin, command)(subject, dry_run=True)
+
+
+def test_a_rebalance_waits_for_the_pins_of_first_starts(admin, files, monkeypatch):
+    names = gather(files, monkeypatch, [(), ()])
+
+    def pin(**fields):
+        for name in names:
+            files.edit(OwnerRecord, f"{OWNERS}/{name}", **fields)
+
+    monkeypatch.setattr(operations, "pause", lambda *_: pin(pinned_to=0, pinned_by=()))
+    pin(pinned_to=1, pinned_by=(UNIT,))
+    assert admin.rebalance(dry_run=True).changed

@@ -11,6 +11,8 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import Supervisor
 from totemd.ha.runner.supervisors.confirmation import Sighting, confirmed_by_stop
+from totemd.ha.runner.systemd import Systemd, UnitState
+from totemd.ha.runner.unit_group import UnitGroup
 
 __all__ = ["host"]
 
@@ -151,3 +153,20 @@ def test_the_pin_stays_until_the_guard_is_loaded(host):
     host.program("systemctl")
     look(supervised)
     assert report_of(supervised) == ManagedUnit(UNIT, lifts_pin=True, payloads=confirmed("docker:web"))
+
+
+@pytest.mark.parametrize("active", ["inactive", "deactivating"])
+def test_only_a_finished_stop_confirms(host, monkeypatch, active):
+    async def run_stop_job(_unit, state, _limit_s):
+        end(host, "web")
+        host.start = None
+        state.update(active, "", active == "deactivating")
+
+    host.run("web", EARLIER)
+    unit = unit_of("docker start web")
+    group = UnitGroup(Systemd(lambda: None, lambda _: None))
+    group.supervised = adopt(host, unit)
+    monkeypatch.setattr(group, "_run_stop_job", run_stop_job)
+    trio.run(group._stop_unit, unit, UnitState(), 1)
+    look(group.supervised)
+    assert (report_of(group.supervised).payloads == confirmed("docker:web")) == (active == "inactive")

@@ -372,6 +372,7 @@ class Admin:
 
     def rebalance(self, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
         """Move the services that would be better placed elsewhere, and no others."""
+        self._wait_while(_has_any_pin_for_start, START_PIN_S)
         self._access.await_stores()
         view = self._access.current_view()
         check_writable(view, ())
@@ -642,6 +643,10 @@ def _is_pinned_for_start(view: View, name: str) -> bool:
 
 def _has_pin_for_start(view: View, nodeid: NodeId) -> bool:
     return any(_is_pinned_for_start(view, name) for name in view.owned_by(nodeid))
+
+
+def _has_any_pin_for_start(view: View) -> bool:
+    return any(_is_pinned_for_start(view, name) for name in view.snapshot.definitions)
 
 
 def _destinations_of_drain(view: View, forecast: Forecast) -> dict[str, Destination]:

@@ -61,6 +61,13 @@ def _commands(properties: Mapping[str, Any], *keys: str) -> tuple[tuple[str, ...
     return tuple((path, *words[1:]) for key in keys for path, words, *_ in properties.get(key, ()))
 
 
+def _gains_root(properties: Mapping[str, Any]) -> bool:
+    """Return whether a start command has the prefix "+" or "!", with which it ignores User=."""
+    keys = ("ExecStartPreEx", "ExecStartEx", "ExecStartPostEx")
+    flags = {flag for key in keys for command in properties.get(key, ()) for flag in command[2]}
+    return not flags.isdisjoint(("privileged", "no-setuid"))
+
+
 def _timeout_s(properties: Mapping[str, Any], key: str) -> float:
     """Return a service's timeout, or the only one of a mount or socket; 0 if the unit has none."""
     timeout_us: int = properties.get(key, properties.get("TimeoutUSec", 0))
@@ -148,6 +155,7 @@ class Unit:
         self.user: str = "" if user.isdecimal() else user
         account_user = "" if self.is_root else properties["User"]
         self.account = Account(account_user, properties.get("Group", ""), names("SupplementaryGroups"))
+        self.gains_root = _gains_root(properties)
         self.handover: str | None = None
         """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
         self.has_claims = False

@@ -310,6 +310,8 @@ class Supervised(ServiceSource):
             return True
         if self._has_run or not has_engine():
             return False
+        if member.unit.gains_root:
+            return True
         with trio.move_on_after(POLL_S):
             return await in_thread(can_use_engine, member.unit.account, limiter=self._asker, abandon_on_cancel=True)
         # The look-up of its user hangs.
