@@ -135,6 +135,18 @@ def test_after_an_interrupted_start_all_that_a_boot_starts_is_suspected(host, le
         assert report_of(supervised) == ManagedUnit(UNIT, lifts_pin=True)
 
 
+def test_a_pinned_unit_whose_script_is_not_mounted_yet_casts_no_suspicion_on_a_bystander(host):
+    host.run("bystander", EARLIER)
+    supervised = host.manage(unit_of(f"sh {host.root}/disk/start", ExecStop="docker stop web", **ONESHOT))
+    supervised.recall((), [UNIT], has_run=True)
+    trio.run(supervised.guard)
+    assert supervised.lacks_files(UNIT)
+    assert not report_of(supervised).lifts_pin
+    host.write("disk/start", "#!/bin/sh\ndocker start web\n")
+    begin(supervised)
+    assert not report_of(supervised).payloads
+
+
 @pytest.mark.parametrize(("command", "subject"), [("move", NAME), ("drain", 1)])
 def test_a_move_waits_for_a_pin_unless_the_owner_warns_of_it(admin, files, monkeypatch, command, subject):
     path = f"{OWNERS}/{NAME}"

@@ -56,6 +56,8 @@ class Member:
         """Its last stop, until a look has judged it."""
         self.is_untried = False
         """Whether it could use an engine, and no start has yet shown whether it does."""
+        self.leftovers: set[PayloadName] = set()
+        """What its next start will suspect. Until then, a mount may bring the files that give a hint."""
         self.stored: set[UnitPayload] = set()
         self.added: set[UnitPayload] = set()
         self.dropped: set[UnitPayload] = set()

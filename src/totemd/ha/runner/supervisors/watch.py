@@ -300,13 +300,14 @@ class Supervised(ServiceSource):
             # A network file system may show old stamps until the file is opened.
             await self._renew(may_ask=True, rereads=True)
         for name, member in list(self._members.items()):
+            member.leftovers = set()
             if member.phase is not Phase.OPENING and not self._is_up(name):
                 member.is_untried = not self._named and member.gives_no_hint and await self._is_untried(member)
 
     async def _is_untried(self, member: Member) -> bool:
         """Decide about the next start of a unit that gives no hint. Raises OSError."""
         if member.unit.name in self._pinned_by and not member.may_lift_pin:
-            await self._suspect_leftovers(member)
+            await self._find_leftovers(member)
             return True
         if self._has_run or not has_engine():
             return False
@@ -317,13 +318,12 @@ class Supervised(ServiceSource):
         # The look-up of its user hangs.
         return True
 
-    async def _suspect_leftovers(self, member: Member) -> None:
+    async def _find_leftovers(self, member: Member) -> None:
         """No runner has seen the end of the unit's last start, and a boot has restarted whatever that has left."""
         with trio.move_on_after(READ_S) as wait:
-            member.suspect(await in_thread(unguarded_at_boot, limiter=self._asker, abandon_on_cancel=True))
+            member.leftovers = await in_thread(unguarded_at_boot, limiter=self._asker, abandon_on_cancel=True)
         if wait.cancelled_caught:
             raise OSError("cannot tell what an interrupted start has left: there is no answer")
-        self._arrange()
 
     def lacks_files(self, unit: str) -> bool:
         """Return whether `guard` has missed a file that tells what a unit starts."""
@@ -336,6 +336,9 @@ class Supervised(ServiceSource):
             if member.proposal.has_unnamed and member.finding and member.finding.unconfirmed:
                 raise OSError(about_unconfirmed(member.finding.unconfirmed[0]))
         for member in members:
+            if member.leftovers:
+                member.suspect(member.leftovers)
+                self._arrange()
             member.attempt = Start(time.monotonic(), inf)
             member.phase = Phase.DUE
             if member.may_start_unguarded and not self._named:
