@@ -20,7 +20,7 @@ from totemd.elapsed import ClockSettings
 from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.runner.guests.qemu import lifecycle, runs, settings, state
+from totemd.ha.runner.guests.qemu import lifecycle, mobility, runs, settings, state
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.process import QemuError
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
@@ -557,7 +557,7 @@ def test_a_mistyped_definition_names_its_file_and_the_fault(text, error):
 @pytest.mark.parametrize("is_deaf", [False, True])
 @pytest.mark.parametrize("expires", [False, True])
 def test_a_cluster_shutdown_prefers_the_button_to_a_state_that_expires(world, monkeypatch, tmp_path, expires, is_deaf):
-    monkeypatch.setattr(lifecycle, "ENDING", tmp_path)
+    monkeypatch.setattr(mobility, "ENDING", tmp_path)
     if expires:
         world.disk_name = world.top
     world.is_deaf = is_deaf

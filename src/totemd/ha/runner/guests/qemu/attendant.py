@@ -25,9 +25,11 @@ from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
     diskless,
+    mobility,
     orders,
     receiver_unit,
     reception,
+    running,
     runs,
     runtime,
     sending,
@@ -345,11 +347,10 @@ class _Guest:
                 reception.admit(self.name, service, provided)
             return "", ""
         with self._connected() as qemu, files_at(None, "guest", _ANSWER_S) as files:
-            guest = Guest(self.name, self.directory, files, name)
-            running = runtime.read_started(self.directory).settings
-            why_not_live = guest.why_not_live(qemu, _other_members())
-            why_not_live = why_not_live or diskless.obstacle(running, provided, diskless.describe(qemu))
-            return why_not_live, guest.why_not_saved(qemu)
+            guest = running.describe(qemu, self.directory)
+            why_not_live = Guest(self.name, self.directory, files, name).why_not_live(qemu, guest, _other_members())
+            why_not_live = why_not_live or diskless.obstacle(guest.started.settings, provided, diskless.describe(qemu))
+            return why_not_live, mobility.why_not_saved(self.name, guest)
 
     async def examine(self, provided: trial.Provided, *, afresh: bool) -> None:
         # Another operation, a busy QEMU, a shortage or a restart of the store leaves the last result standing.
@@ -395,13 +396,13 @@ class _Guest:
             if not self._recover(qemu):
                 text = "the guest stays paused until the shared files record that its migration is given up"
                 return replace(self.result, conditions=(Condition(PAUSED_GUEST, self.name, text, harms_clients=True),))
-            started = runtime.read_started(self.directory)
-            conditions = (*self._diversion(qemu, started), *self._pause(qemu, started))
+            guest = running.describe(qemu, self.directory)
+            started = guest.started
+            conditions = (*self._diversion(guest.note), *self._pause(qemu, started))
             # Without a saved state, any QEMU will do.
             return _Result(conditions, qemu.version() if started.settings.state_directory else ())
 
-    def _diversion(self, qemu: Qemu, started: runtime.Started) -> Iterator[Condition]:
-        note = runs.Note(started.run, started.new_images(qemu.drives()))
+    def _diversion(self, note: runs.Note) -> Iterator[Condition]:
         if note != self._note:
             with files_at(None, "guest", _ANSWER_S) as files:
                 self._note = note if runs.write_note(files, self.name, note) else None

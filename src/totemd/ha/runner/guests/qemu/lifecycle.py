@@ -19,13 +19,14 @@ from totemd.documents import encode
 from totemd.errors import OperatorError, printable
 from totemd.ha.core.guests.handover import Commitment, source_may_continue
 from totemd.ha.core.model.memory import MIB
-from totemd.ha.host_files import ENDING
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
     drives,
     keeper,
+    mobility,
     orders,
     resumption,
+    running,
     runs,
     runtime,
     sending,
@@ -38,6 +39,7 @@ from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.orders import Ask
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.resumption import InFile, InReceiver, Memory
+from totemd.ha.runner.guests.qemu.running import Running
 from totemd.ha.runner.guests.qemu.runs import Note, Run
 from totemd.ha.runner.guests.qemu.runtime import Report, Started
 from totemd.ha.runner.guests.qemu.settings import KIND, Settings
@@ -275,27 +277,13 @@ class Guest:
 
     # Migrating
 
-    def why_not_saved(self, qemu: Qemu) -> str:
-        """Return why a move would shut the guest down, as far as that is known beforehand, or "". Raises OSError."""
-        started = runtime.read_started(self._directory)
-        if not started.settings.state_directory:
-            return "its definition has no StateDirectory"
-        note = Note(started.run, started.new_images(qemu.drives()))
-        return self._doubt(qemu, started, note) or self._obstacle(qemu, started, note)
-
-    def why_not_live(self, qemu: Qemu, targets: Iterable[NodeId]) -> str:
+    def why_not_live(self, qemu: Qemu, guest: Running, targets: Iterable[NodeId]) -> str:
         """Return why this QEMU can migrate to none of these nodes, or "". Raises OSError or OperatorError."""
-        started = runtime.read_started(self._directory)
-        note = Note(started.run, started.new_images(qemu.drives()))
-        if obstacle := self._doubt(qemu, started, note) or self._obstacle(qemu, started, note):
+        if obstacle := mobility.why_not_live(self._name, guest):
             return obstacle
-        if note.images:
-            return "it writes to other images than at its start"
-        if qemu.status() != "running":
-            return "it is paused"
         if obstacle := transfer.obstacle(qemu):
             return obstacle
-        for target in () if started.settings.state_directory else targets:
+        for target in () if guest.started.settings.state_directory else targets:
             try:
                 obstacle = sharing.obstacle(qemu, self._service, self._name, target, self._ask)
             except OSError as error:
@@ -313,18 +301,19 @@ class Guest:
         """
         if not sending.recover(self._files, self._name, self._directory, qemu):
             raise OperatorError("its previous migration cannot be taken back yet")
-        if obstacle := self.why_not_live(qemu, [target]):
+        guest = running.describe(qemu, self._directory)
+        if obstacle := self.why_not_live(qemu, guest, [target]):
             raise Immovable(obstacle)
-        started = runtime.read_started(self._directory)
+        started = guest.started
         digest = started.settings.digest
         request = runs.last_request(self._files, self._service) or started.request
-        opened = qemu.drives()
+        opened = guest.drives
         describe = partial(
             self._state(started.settings, started.run).describe,
             digest,
             request,
             qemu.version(),
-            qemu.writable_disks(),
+            guest.written,
             opened,
             paused=False,
         )
@@ -372,15 +361,18 @@ class Guest:
             return
         started = runtime.read_started(self._directory)
         note, timeout_s = Note(started.run), started.settings.shutdown_timeout_s
+        doubt = ""
         with suppress(OSError):
-            note = Note(started.run, started.new_images(qemu.drives()))
+            guest = running.describe(qemu, self._directory)
+            note = guest.note
+            if moving:
+                doubt = mobility.doubt(self._name, guest)
             # Without quorum this waits, and the little time that is left then belongs to the guest.
             if note.images:
                 runs.write_note(self._files, self._name, note)
         if may_refuse and note.images and (text := settings.omission(self._name, note.images)):
             raise OperatorError(text)
         save = partial(self._save, qemu, started, note)
-        doubt = self._doubt(qemu, started, note) if moving else ""
         obstacle = ""
         if moving:
             if not (obstacle := doubt or save()):
@@ -401,33 +393,6 @@ class Guest:
         except OSError:
             return source_may_continue(runtime.read_commitment(self._directory), is_revoked=False)
 
-    def _doubt(self, qemu: Qemu, started: Started, note: Note) -> str:
-        """Return why a saved state might never be resumed, which would amount to a power cut, or ""."""
-        if not note.images and self._is_redefined(started.settings):
-            return "its definition has changed"
-        with suppress(OSError):
-            if ENDING.exists() and not all(state.examine_disk(path).stamp for path in qemu.writable_disks()):
-                return "the cluster is shutting down, perhaps for longer than its StateTimeout"
-        return ""
-
-    def _is_redefined(self, running: Settings) -> bool:
-        try:
-            return settings.read(self._name, wait_s=0).digest != running.digest
-        except OperatorError:
-            # The next start compares it.
-            return False
-
-    def _obstacle(self, qemu: Qemu, started: Started, note: Note) -> str:
-        """Return why no QEMU could load the guest's state, or ""."""
-        if (status := qemu.status()) not in ("running", "paused", "io-error"):
-            return f"its state in QEMU is {status}"
-        before = {one.device: one.images[0] for one in started.drives}
-        now = {one.device: one.images[0] for one in qemu.drives()}
-        has_other_media = any(now.get(key) not in (before.get(key), *note.images) for key in {*before, *now})
-        if started.devices and (has_other_media or qemu.devices() != started.devices):
-            return "its devices or media have changed since its start"
-        return ""
-
     def _save(self, qemu: Qemu, started: Started, note: Note) -> str:
         """Save the guest and end QEMU. Return why QEMU is left running instead, or ""."""
         if not started.settings.state_directory:
@@ -435,13 +400,14 @@ class Guest:
         saved, was_paused = self._state(started.settings, started.run), False
         try:
             saved.undo_interrupted(qemu)
-            if obstacle := self._obstacle(qemu, started, note):
+            guest = running.describe(qemu, self._directory)
+            if obstacle := mobility.obstacle(guest):
                 return obstacle
-            was_paused = qemu.status() == "paused"
+            was_paused = guest.status == "paused"
             # After a live snapshot the definition has to change, and the images decide alone.
             digest = "" if note.images else started.settings.digest
             request = runs.last_request(self._files, self._service) or started.request
-            describe = partial(saved.describe, digest, request, qemu.version(), qemu.writable_disks(), qemu.drives())
+            describe = partial(saved.describe, digest, request, qemu.version(), guest.written, guest.drives)
             # The temporary image of snapshot=on is gone already, and fails here.
             can_expire = not all(disk.stamp for disk in describe(paused=was_paused).disks)
             with closing(qemu.save()) as chunks:

@@ -1,0 +1,42 @@
+"""The record of a running guest. Live moves, saves, the dry run and health all decide from it.
+
+It is read from QEMU and the kernel at each use, so it does not matter which release has started the guest.
+"""
+
+from pathlib import Path
+
+from totemd.ha.runner.guests.qemu import runtime
+from totemd.ha.runner.guests.qemu.drives import Drive
+from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.runs import Note
+from totemd.ha.runner.guests.qemu.runtime import Started
+from totemd.record import record
+
+
+@record
+class Running:
+    """A guest as it is now."""
+
+    started: Started
+    status: str
+    """Its run state in QEMU, such as "running"."""
+    drives: tuple[Drive, ...]
+    devices: tuple[str, ...]
+    written: tuple[str, ...]
+    """The paths or URLs of the images that it can write."""
+
+    @property
+    def note(self) -> Note:
+        """What the next start must know, even if this run ends without a word."""
+        return Note(self.started.run, self.started.new_images(self.drives))
+
+
+def describe(qemu: Qemu, directory: Path) -> Running:
+    """Look at the guest whose unit has this runtime directory. Raises OSError."""
+    return Running(
+        started=runtime.read_started(directory),
+        status=qemu.status(),
+        drives=qemu.drives(),
+        devices=qemu.devices(),
+        written=tuple(qemu.writable_disks()),
+    )
