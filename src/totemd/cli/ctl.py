@@ -161,6 +161,7 @@ _COMMAND_GROUPS: Final = {
         "cluster",
         "node",
         "service",
+        "guest",
         "fence",
         "firewall",
         "witness",
@@ -223,6 +224,7 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
     _add_node_commands(commands, common, fill=words is None or "node" in words)
     _add_service_commands(commands, common, fill=words is None or "service" in words)
+    _add_guest_commands(commands, common, fill=words is None or "guest" in words)
     _add_fence_commands(commands, common, fill=words is None or "fence" in words)
     _add_firewall_commands(commands, common, fill=words is None or "firewall" in words)
     _add_files_commands(commands, fill=words is None or not {"files", "lock"}.isdisjoint(words))
@@ -811,6 +813,21 @@ def _add_service_commands(commands: Commands, common: argparse.ArgumentParser, *
         from totemd.cli.services.parsers import add_commands
 
         add_commands(Commands(service, common, "actions"))
+
+
+def _add_guest_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
+    guest = commands.add(
+        "guest",
+        None,
+        "reach a virtual machine's console and monitor",
+        "Reach a guest of ha-qemu@.service. Run these commands as root on the guest's node. On another node, they "
+        "name that node.",
+        "example:\n  totemctl guest console vm1",
+    )
+    if fill:
+        from totemd.cli.services.guest_parsers import add_commands
+
+        add_commands(Commands(guest, common, "actions"))
 
 
 def _add_fence_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:

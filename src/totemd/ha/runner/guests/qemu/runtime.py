@@ -2,8 +2,9 @@
 
 import fcntl
 import os
+import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -117,3 +118,19 @@ def turn(directory: Path, *, wait: bool = True) -> Iterator[None]:
         finally:
             # A forked child may have the descriptor too.
             fcntl.flock(file, fcntl.LOCK_UN)
+
+
+@contextmanager
+def turn_within(directory: Path, timeout_s: float) -> Iterator[None]:
+    """Like `turn`, but raise BlockingIOError if it has not come in time."""
+    deadline = time.monotonic() + timeout_s
+    with ExitStack() as held:
+        while True:
+            try:
+                held.enter_context(turn(directory, wait=False))
+                break
+            except BlockingIOError:
+                if time.monotonic() >= deadline:
+                    raise
+            time.sleep(0.02)
+        yield
