@@ -64,6 +64,8 @@ LEAVE_S: Final = 3600.0
 
 _SEVERAL: Final = "its service has several guests, and one would stand still while the next is copied"
 _ANSWER_S: Final = 2.0
+_MONITOR_S: Final = 0.5
+"""How long a dry run waits for the guest's turn, which a command of `totemctl guest monitor` has briefly."""
 _RETRIED_IO_S: Final = 0.5
 _TRIALS: Final = trio.Semaphore(1)
 """Trials take turns, because two guests may use the same port."""
@@ -323,9 +325,10 @@ class _Guest:
             return sending.recover(files, self.name, self.directory, qemu)
 
     @contextmanager
-    def _connected(self, *, wait: bool = False) -> Iterator[Qemu]:
+    def _connected(self, *, wait: bool = False, patience_s: float = 0.0) -> Iterator[Qemu]:
         directory = self.directory
-        with runtime.turn(directory, wait=wait), closing(Qemu(directory, runtime.read_pid(directory))) as qemu:
+        turn = runtime.turn(directory) if wait else runtime.turn_within(directory, patience_s)
+        with turn, closing(Qemu(directory, runtime.read_pid(directory))) as qemu:
             qemu.silence_s = _ANSWER_S
             yield qemu
 
@@ -346,7 +349,7 @@ class _Guest:
             if not self.has_receiver:
                 reception.admit(self.name, service, provided)
             return "", ""
-        with self._connected() as qemu, files_at(None, "guest", _ANSWER_S) as files:
+        with self._connected(patience_s=_MONITOR_S) as qemu, files_at(None, "guest", _ANSWER_S) as files:
             guest = running.describe(qemu, self.directory)
             why_not_live = Guest(self.name, self.directory, files, name).why_not_live(qemu, guest, _other_members())
             why_not_live = why_not_live or diskless.obstacle(guest.started.settings, provided, diskless.describe(qemu))
