@@ -20,7 +20,7 @@ from totemd.elapsed import ClockSettings
 from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.runner.guests.qemu import lifecycle, mobility, runs, settings, state
+from totemd.ha.runner.guests.qemu import jobs, lifecycle, mobility, runs, settings, state
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.process import QemuError
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
@@ -88,9 +88,13 @@ class Model:
             self.world.resumed.append(self.memory)
         self._work()
 
-    def ask(self, command):
+    def ask(self, command, arguments=None):
+        if command == "query-jobs":
+            return [{"id": ident, "type": "backup", "status": "running"} for ident in self.world.jobs]
+        if command == "job-cancel":
+            return self.world.jobs.remove(arguments["id"])
         assert command == "quit"
-        self.end()
+        return self.end()
 
     def announce(self):
         assert self.memory
@@ -118,6 +122,7 @@ class World:
         self.is_deaf = self.is_locked = False
         self.qemu, self.numbers, self.resumed = None, count(), []
         self.boots = self.shutdowns = 0
+        self.jobs = []
         self.request, self.started_since = 1, 0
         self.version, self.rejects, self.token, self.disk_name = (7, 2), False, TOKEN, str(self.disk)
         self.durable_names, self.durable_data, self.backups = {}, {}, {}
@@ -582,3 +587,29 @@ def test_a_state_is_not_that_of_other_disks_because_one_was_added(world):
     added = Drive("added", ("nbd://storage/another",), is_disk=True)
     assert state.is_of_other_disks(world.state, [added])
     assert not state.is_of_other_disks(world.state, [own, added])
+
+
+@pytest.mark.parametrize("begins", ["before", "during"])
+def test_a_block_job_refuses_a_save_unless_the_guest_must_leave(world, monkeypatch, capsys, begins):
+    monkeypatch.setattr(jobs, "FINISH_S", 0)
+    save = world.qemu.save
+    waiting = []
+
+    def begin_job():
+        world.jobs = ["nightly"] if begins == "before" else []
+        waiting[:] = ["nightly"] if begins == "during" else []
+
+    def save_and_begin():
+        world.jobs += waiting
+        waiting.clear()
+        yield from save()
+
+    world.qemu.save = save_and_begin
+    begin_job()
+    with pytest.raises(jobs.Busy, match="nightly"):
+        world.guest.stop(world.qemu, moving=True, may_refuse=True)
+    assert (world.qemu.state, world.jobs) == ("running", ["nightly"])
+    begin_job()
+    world.save()
+    assert "block job nightly (backup) was cancelled" in capsys.readouterr().out
+    assert world.start()

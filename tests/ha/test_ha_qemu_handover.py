@@ -22,6 +22,7 @@ from totemd.ha.runner.guests.qemu import (
     attachment,
     attendant,
     diskless,
+    jobs,
     keeper,
     lifecycle,
     receiver_unit,
@@ -260,6 +261,17 @@ COMMITTED, INVITED, COPIED, NAMING, NAMED, ENDING = STEPS = range(1, 7)
 
 def lose_connection(*_, **__):
     raise ConnectionLost("no answer")
+
+
+def test_a_block_job_keeps_the_guest_unless_it_must_leave(nodes, monkeypatch):
+    monkeypatch.setattr(jobs, "FINISH_S", 0)
+    nodes.jobs = ["nightly"]
+    with pytest.raises(jobs.Busy, match="nightly"):
+        nodes.migrate()
+    assert not nodes.receivers
+    nodes.guest.migrate(nodes.qemu, TOKEN, SOURCE, TARGET, lambda progress: None, must_leave=True)
+    assert "nightly (backup) was cancelled" in (nodes.directory / "left").read_text()
+    assert nodes.start_on(TARGET)
 
 
 @pytest.mark.parametrize("owner", [SOURCE, TARGET, 3])
@@ -636,7 +648,7 @@ def test_the_runner_stops_the_service_only_if_the_guest_has_left(tmp_path, monke
     (tmp_path / "totemd-services").chmod(0o755)
     guests = attendant.Attendant(SOURCE, lambda: SERVICE, lambda: False, interrupt_the_copy)
     guests.units = {"ha-qemu@vm.service": attendant._Guest("vm")}
-    guests.expect_migration()
+    guests.expect_migration(must_leave=False)
     assert trio.run(guests.migrate, {"PATH": f"{tmp_path}:/usr/bin:/bin"}, TARGET) == cause
     assert guests.transfer.is_impossible == is_impossible
     assert (guests.transfer.progress.phase is Phase.RELEASING) == (not cause)

@@ -66,6 +66,7 @@ def assessment(faults, resources, payloads=()):
         running="active" in faults,
         check_failure="HTTP status 503" if "replica" in faults else "",
         why_not_live="no port is free" if "no port" in faults else "",
+        why_not_now="QEMU is running its block job b (backup)" if "block job" in faults else "",
         payloads=payloads if "payload" in faults else (),
         barring_payloads=("docker:lookalike",) if "lookalike" in faults else (),
     )
@@ -126,7 +127,7 @@ class FakeWorkload:
         self.state, self.wanted, self.token = State.STARTING, True, token
         self.transfer = Transfer(pause_s=0.25)
 
-    def migrate(self, target):
+    def migrate(self, target, *, must_leave):
         self.stop(Purpose.MOVE)
         self.is_migrating = True
         self.is_interrupted = False

@@ -116,6 +116,14 @@ class Migration:
 NO_MIGRATION: Final = Migration()
 
 
+class JobWait(StrEnum):
+    """What has become of the block jobs for which the guests have refused the last move."""
+
+    NONE = ""
+    RUNNING = "running"
+    ENDED = "ended"
+
+
 @record
 class Transfer:
     """What a host reports about the migrations of one service."""
@@ -128,3 +136,4 @@ class Transfer:
     """Whether this host has a receiver for one of the guests, complete or not."""
     pause_s: float = 0.0
     """The longest pause among the guests that the last start has taken from a receiver; 0 if it took none."""
+    job: JobWait = JobWait.NONE

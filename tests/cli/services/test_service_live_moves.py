@@ -59,3 +59,14 @@ def test_a_repeated_drain_retries_the_cancelled_moves(site):
         assert site.changes(f"service move {name} --cancel")
     site.hake.faults.clear()
     assert site.ctl("node drain hake").out.count("moved live") == 3
+
+
+def test_a_block_job_refuses_moves_and_their_dry_runs(site):
+    add_guest(site)
+    site.hake.faults.add("block job")
+    for options in ("", "--dry-run", "--save", "--live", "ling"):
+        assert "block job b (backup)" in site.ctl(f"service move vm {options}", 1).err
+    (planned,) = json.loads(site.ctl("node drain hake --dry-run --json", 1).out)["plan"]
+    assert planned["method"] == "refused"
+    assert "block job b (backup)" in planned["reason"]
+    assert site.active("vm") == ["hake"]

@@ -14,7 +14,7 @@ from totemd.ha.core.model.reports import NodeReport
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.ports import Purpose
 from totemd.ownership.marks import Mark
-from totemd.ownership.migration import NO_MIGRATION, Ending, Manner, Phase, Progress
+from totemd.ownership.migration import NO_MIGRATION, Ending, JobWait, Manner, Phase, Progress
 from totemd.ownership.rules import FROZEN
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -33,14 +33,15 @@ class Guest(Workload):
         self.transfer = replace(self.transfer, **changes)
         self.node.runner.workload_changed(self.name)
 
-    def migrate(self, target):
+    def migrate(self, target, *, must_leave):
         recorded = self.node.cluster.snapshot.owners[self.name].migration
         assert recorded.is_under_way
         assert recorded.target == target
         self.target = target
+        self.must_leave = must_leave
         self.is_interrupted = False
         self.state = State.STOPPING
-        self.report(progress=Progress(), is_impossible=False)
+        self.report(progress=Progress(), is_impossible=False, job=JobWait.NONE)
         self.node.cluster.guest(target, self.name).report(has_receiver=True)
 
     def interrupt_migration(self):
@@ -637,3 +638,54 @@ def test_a_failed_guest_leaves_even_a_node_that_is_drained_live():
 def test_invalid_settings_are_refused(setting):
     with pytest.raises(InvalidDocument, match="invalid migration"):
         decode(Definition, encode(Definition(Resources(("a.service",)), **setting)))
+
+
+def meet_job(site):
+    site.source.report(job=JobWait.RUNNING)
+    site.source.detail = "QEMU is running its block job"
+    site.source.halt()
+    site.run()
+
+
+@pytest.mark.parametrize("cause", ["drain", "failback"])
+def test_a_block_job_holds_a_move_up_until_it_has_ended(cause):
+    site = Site()
+    CAUSES[cause](site)
+    assert not site.source.must_leave
+    meet_job(site)
+    site.wait(600)
+    site.assert_stays("block job")
+    assert not site.record.migration.save_may_help
+    site.source.report(job=JobWait.ENDED)
+    site.wait(FAILBACK_S)
+    assert site.source.target == 2
+
+
+def test_a_requested_move_is_not_carried_out_after_its_refusal_for_a_short_job():
+    site = copying()
+    site.source.report(job=JobWait.ENDED)
+    site.source.halt()
+    site.wait(60)
+    assert site.source.state is State.RUNNING
+    assert site.record.migration.ending is Ending.STAYED
+
+
+def test_the_end_of_a_job_does_not_lift_a_later_refusal():
+    site = Site()
+    site.drain(1)
+    meet_job(site)
+    site.source.report(job=JobWait.ENDED)
+    site.run()
+    site.source.halt()
+    site.source.report(job=JobWait.NONE)
+    site.wait(60)
+    assert site.source.state is State.RUNNING
+
+
+def test_a_shutdown_after_a_refusal_for_a_job_moves_live_and_cancels_the_job():
+    site = Site()
+    site.drain(1)
+    meet_job(site)
+    site.reboot(1)
+    assert site.source.target == 2
+    assert site.source.must_leave

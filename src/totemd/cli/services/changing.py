@@ -12,6 +12,7 @@ from totemd.admin.services import ServiceChange
 from totemd.cli.services.parsers import TIMEOUT_S
 from totemd.cli.services.showing import open_session
 from totemd.ha.admin import find_service, summary
+from totemd.ha.admin.moves import MoveMethod
 from totemd.ha.admin.preview import warning_lines
 from totemd.ha.forecast.results import Event
 from totemd.ha.status import ServiceStatus, by_text
@@ -87,7 +88,8 @@ def _rehearse(arguments: Namespace, operation: Operation[..., ServiceChange]) ->
     with open_session(arguments) as session:
         done = call(operation, session, arguments)
     lines = [planned.text for planned in done.plan] or ["No move would begin."]
-    return print_change(arguments, done, "\n".join([*lines, _DRY_RUN]))
+    print_change(arguments, done, "\n".join([*lines, _DRY_RUN]))
+    return EXIT_ERROR if any(planned.method is MoveMethod.REFUSED for planned in done.plan) else EXIT_OK
 
 
 def maintenance(arguments: Namespace) -> int:

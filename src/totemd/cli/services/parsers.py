@@ -17,8 +17,9 @@ With --json, the output is that of `totemctl service status --json`, plus the bo
 {SERVICE_EXIT_HELP}"""
 
 _MOVE_HELP: Final = """\
-With --json, `plan` is [{name, nodeid, method, reason, text}]. The method is live, saved, shutdown or unknown for a
-virtual machine, and otherwise restart. Each service's `migration` has the result, and `outcomes` has it in words."""
+With --json, `plan` is [{name, nodeid, method, reason, text}]. The method is live, saved, shutdown, refused or
+unknown for a virtual machine, and otherwise restart. A dry run with a refused move exits with 1. Each service's
+`migration` has the result, and `outcomes` has it in words."""
 
 _FORECAST_HELP: Final = """\
 `forecast` says what the drain or the failure brings about:

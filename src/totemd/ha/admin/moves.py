@@ -25,6 +25,8 @@ class MoveMethod(StrEnum):
     SHUTDOWN = "shutdown"
     RESTART = "restart"
     UNKNOWN = "unknown"
+    REFUSED = "refused"
+    """The guest stays until its block job has ended."""
 
 
 _NO_ANSWER: Final = Assessment(problem="it has not answered")
@@ -34,6 +36,7 @@ _WORDS: Final = {
     MoveMethod.SHUTDOWN: "shuts down, and boots on",
     MoveMethod.RESTART: "stops, and starts on",
     MoveMethod.UNKNOWN: "may or may not move live to",
+    MoveMethod.REFUSED: "cannot yet move to",
 }
 
 
@@ -72,6 +75,8 @@ def _method(
     if not placement.standing.owner:
         return MoveMethod.UNKNOWN, "it runs on no node now"
     source = answers.get(placement.standing.owner, _NO_ANSWER)
+    if source.why_not_now:
+        return MoveMethod.REFUSED, source.why_not_now
     if manner is Manner.SAVE:
         return _method_without_copy(view, name, source)
     target = answers.get(destination.nodeid, Assessment())
@@ -110,6 +115,13 @@ def save_advice(view: View, name: str, target: NodeId = 0) -> str:
     if migration.source in view.snapshot.policy.drained:
         commands += f" or `totemctl node drain {names.get(migration.source, migration.source)} --save`"
     return f"; {commands} saves and resumes it instead, or reboots it if it cannot be saved"
+
+
+def check_now(plan: Iterable[PlannedMove]) -> None:
+    """Raise Refused if a guest is known to refuse its move."""
+    for move in plan:
+        if move.method is MoveMethod.REFUSED:
+            raise Refused("invalid", f"nothing was changed: {move.text}; wait for the job's end, or cancel it")
 
 
 def check_live(plan: Iterable[PlannedMove]) -> None:

@@ -360,6 +360,7 @@ class Admin:
                 plan.append(moves.forecast(view, name, destination, answers, manner))
                 if destination.fits is False:
                     warnings.append(f"{view.label(target)} has too little memory for {name} and its other services")
+            moves.check_now(plan)
             if manner is Manner.LIVE:
                 moves.check_live(plan)
             return request(view, name, definition, target, manner=manner)
@@ -503,6 +504,11 @@ class Admin:
         (forecast,) = forecasts
         pending = partial(_why_not_empty, nodeid, moved)
         warnings = tuple(_warnings_of_drain(forecast)) if changed else ()
+        warnings += tuple(
+            f"{move.name} leaves by itself once its block job has ended"
+            for move in plan
+            if move.method is moves.MoveMethod.REFUSED
+        )
         return Operation(changed, pending, plan=tuple(plan), source=nodeid, forecast=forecast, warnings=warnings)
 
     def undrain(self, nodeid: NodeId) -> Operation:

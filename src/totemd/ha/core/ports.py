@@ -142,8 +142,10 @@ class Workload(Protocol):
         `detail`. A service that has failed never refuses.
         """
 
-    def migrate(self, target: NodeId) -> None:
+    def migrate(self, target: NodeId, *, must_leave: bool = False) -> None:
         """Copy the memory of the guests into receivers on `target`, and then stop the service as for a move.
+
+        A block job keeps the guests here, unless they `must_leave`, which cancels it.
 
         `state` becomes STOPPING, and `transfer.progress` begins anew. If the copy cannot begin, fails or is
         interrupted, the guests run on, and the stop ends as HALTED with the cause in `detail`. It never saves a guest

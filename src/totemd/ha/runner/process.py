@@ -382,8 +382,10 @@ class RunnerProcess:
             # The asker waits until the node's report says the same.
             guests.wake()
             units = replace(units, warnings=units.warnings + warnings, qemu_version=guests.qemu_version)
-            why_not_live, why_not_saved = await guests.obstacles(name)
-            units = replace(units, why_not_live=why_not_live, why_not_saved=why_not_saved)
+            found = await guests.obstacles(name)
+            units = replace(
+                units, why_not_live=found.why_not_live, why_not_saved=found.why_not_saved, why_not_now=found.why_not_now
+            )
         check_failure = ""
         if definition.followed_url and (not definition.allow or self._me.nodeid in definition.allow):
             objection, check_failure = await review.try_followed_check(definition)

@@ -177,11 +177,11 @@ class SystemdWorkload:
         self._parts.presence.close_guards()
         self._kill_if_stalled()
 
-    def migrate(self, target: NodeId) -> None:
+    def migrate(self, target: NodeId, *, must_leave: bool = False) -> None:
         self.stop(Purpose.MOVE)
         self._is_migrating = True
         self._stopper.target = target
-        self.guests.expect_migration()
+        self.guests.expect_migration(must_leave=must_leave)
 
     def interrupt_migration(self) -> None:
         self.guests.interrupt()

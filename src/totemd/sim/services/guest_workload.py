@@ -168,7 +168,7 @@ class GuestWorkload(SimulatedWorkload):
 
     # The source
 
-    def migrate(self, target: NodeId) -> None:
+    def migrate(self, target: NodeId, *, must_leave: bool = False) -> None:
         assert self._qemu is not None
         self.transfer = Transfer(has_receiver=self.transfer.has_receiver)
         self._begin_stop(Purpose.MOVE)

@@ -307,7 +307,7 @@ class SimulatedWorkload:
             systemd.after(systemd.stop_s, finish)
         self._later(JOB_S, self._examine)
 
-    def migrate(self, target: NodeId) -> None:
+    def migrate(self, target: NodeId, *, must_leave: bool = False) -> None:
         """Refuse, as a guest without a StateDirectory does."""
         self.transfer = Transfer(is_impossible=True)
         self.state = State.STOPPING

@@ -15,7 +15,7 @@ from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ids import NodeId
-from totemd.ownership.migration import LIVE_MIGRATION, NO_MIGRATION, Ending, Manner, Migration, Phase
+from totemd.ownership.migration import LIVE_MIGRATION, NO_MIGRATION, Ending, JobWait, Manner, Migration, Phase
 from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import FOREIGN, INACTIVE, State
 from totemd.record import replace
@@ -86,6 +86,8 @@ class Departure:
         self._stop: Stop | None = None
         """The stop for which the host was told to migrate."""
         self._interruption = ""
+        self._awaits_job = False
+        """Whether the last refusal is due to a block job, and ends with it."""
         self._drain_manner = Manner.ANY
         self._phase = Phase.PREPARING
         """As of the last step. `migration` follows with a delay."""
@@ -146,11 +148,17 @@ class Departure:
         self._leaving.run_if(situation.leaving)
         copy = self._copy
         self.runs_on &= copy.state is State.HALTED
+        job = copy.workload.transfer.job
+        # Only once the refusal is recorded, or a `service move` would be carried out after it has failed.
+        if self._awaits_job and job is JobWait.ENDED and not placement.standing.is_requested:
+            self._awaits_job = False
+            self._incidents.forget_refusal()
         if copy.has_refused_move and self._stage is _Stage.ORDERED:
             self._account_for_halt()
         elif copy.has_refused_move:
             copy.give_up_move(copy.workload.detail)
             self._refuse(copy.workload.detail)
+            self._awaits_job = job is not JobWait.NONE
         elif self._stage is _Stage.ORDERED:
             self._follow_progress()
 
@@ -162,6 +170,9 @@ class Departure:
         if self._interruption and self.runs_on:
             self._end(Ending.STAYED, cause)
             self._enter(_Stage.WAITING)
+        elif workload.transfer.job is not JobWait.NONE:
+            self._give_up(cause, may_save=False)
+            self._awaits_job = True
         else:
             self._give_up(cause, may_save=workload.transfer.is_impossible or self._placement.manner is Manner.SAVE)
             self.migration = replace(self.migration, save_may_help=self.migration.ending is Ending.STAYED)
@@ -189,17 +200,21 @@ class Departure:
         return Migration(self._process.me.nodeid, target, self._placement.definition.request)
 
     def _refuse(self, cause: str) -> None:
+        self._awaits_job = False
         self._end(Ending.STAYED, cause)
         self._enter(_Stage.IDLE)
         self._copy.note_refusal(cause)
         self._incidents.refuse_move(self._name, self._copy.placed_reason)
         self._timer.step_again()
 
+    @property
+    def _must_leave(self) -> bool:
+        situation = self._situation
+        return bool(situation.leaving) or situation.is_ending or self._process.me.nodeid in situation.going_hosts
+
     def _give_up(self, cause: str, *, may_save: bool) -> None:
         """Keep the guests here, or let an ordinary stop move them (MIG-4)."""
-        situation = self._situation
-        must_leave = situation.leaving or situation.is_ending or self._process.me.nodeid in situation.going_hosts
-        if must_leave or (may_save and self._placement.manner is not Manner.LIVE):
+        if self._must_leave or (may_save and self._placement.manner is not Manner.LIVE):
             self._end(Ending.NOT_LIVE, cause)
             self._enter(_Stage.NOT_LIVE)
         else:
@@ -328,5 +343,5 @@ class Departure:
         self._interruption = ""
         self._phase = Phase.PREPARING
         self._process.migrations.note_recorded(self._name)
-        self._copy.begin_migration(stop.reason, self.migration.target)
+        self._copy.begin_migration(stop.reason, self.migration.target, must_leave=self._must_leave)
         self._timer.step_again()

@@ -132,12 +132,12 @@ class LocalCopy:
         elif self.state is not State.BLOCKED:
             self.is_stop_forced = False
 
-    def begin_migration(self, reason: str, target: NodeId) -> None:
+    def begin_migration(self, reason: str, target: NodeId, *, must_leave: bool) -> None:
         """Copy the guests' memory to `target`, and then stop."""
         assert self.state is State.RUNNING
         self._enter(State.STOPPING)
         self.stop = Stop(Purpose.MOVE, reason)
-        self.workload.migrate(target)
+        self.workload.migrate(target, must_leave=must_leave)
 
     def note_refusal(self, cause: str) -> None:
         """Say why the service stays, although it was to move."""

@@ -102,6 +102,8 @@ class Assessment:
     """Why the guests that run here cannot move live, or else why this node cannot receive them. Follows "because"."""
     why_not_saved: str = ""
     """Why the guests that run here cannot be saved. Follows "because"."""
+    why_not_now: str = ""
+    """The block jobs for which those guests refuse any move. Follows "because"."""
     mounted_disks: tuple[str, ...] = ()
     """The devices and images that `units` mount."""
     payloads: tuple[str, ...] = ()

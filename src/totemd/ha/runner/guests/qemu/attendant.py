@@ -25,6 +25,7 @@ from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
     diskless,
+    jobs,
     mobility,
     orders,
     receiver_unit,
@@ -49,7 +50,7 @@ from totemd.host.clock import clock
 from totemd.host.shortage.failures import lacking
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
-from totemd.ownership.migration import Phase, Transfer
+from totemd.ownership.migration import JobWait, Phase, Transfer
 from totemd.record import record, replace
 
 LOOK_S: Final = 5.0
@@ -77,6 +78,15 @@ class _Result:
     qemu_version: tuple[int, ...] = ()
 
 
+@record
+class Obstacles:
+    """What a move would meet. The fields are those of `Assessment`."""
+
+    why_not_live: str = ""
+    why_not_saved: str = ""
+    why_not_now: str = ""
+
+
 class Attendant(ServiceSource):
     """Attends to the QEMU guests among one service's units. `changed` is called when `transfer` changes."""
 
@@ -99,6 +109,7 @@ class Attendant(ServiceSource):
         self.units: dict[str, _Guest] = {}
         self.transfer = Transfer()
         self._copy = trio.CancelScope()
+        self._must_leave = False
 
     def follow(self, scope: Scope) -> None:
         """Take the service's current scope."""
@@ -143,6 +154,8 @@ class Attendant(ServiceSource):
             # During a stop, a trial could keep the service's mount busy.
             if self._is_stopped() or guest.directory.exists():
                 await guest.examine(self._provided, afresh=afresh)
+        if self.transfer.job is JobWait.RUNNING and not any(guest.has_job for guest in self.units.values()):
+            self._report(replace(self.transfer, job=JobWait.ENDED))
         return self._conditions()
 
     def _attended(self) -> list["_Guest"]:
@@ -162,32 +175,43 @@ class Attendant(ServiceSource):
 
         The unit's stop command could not refuse: systemd kills whatever it leaves.
         """
+        self.transfer = replace(self.transfer, job=JobWait.NONE)
         for guest in self.units.values():
             command, output = f"exec totemd-services qemu leave {shlex.quote(guest.name)}", bytearray()
             variables = {**environment, "RUNTIME_DIRECTORY": str(guest.directory)}
-            if await run_command(command, variables, LEAVE_S, output) != 0:
+            status = await run_command(command, variables, LEAVE_S, output)
+            if status == os.EX_TEMPFAIL:
+                self._await_job(guest)
+            if status != 0:
                 return _last_line(output) or f"the save of {guest.name} was interrupted"
         return ""
 
+    def _await_job(self, guest: "_Guest") -> None:
+        guest.has_job = True
+        self._report(replace(self.transfer, job=JobWait.RUNNING))
+
     # Live migration
 
-    async def obstacles(self, name: str) -> tuple[str, str]:
-        """Return why the service `name` cannot move live from this node, or to it, and why it cannot be saved here."""
-        why_not_live = _SEVERAL if len(self.units) > 1 else ""
-        why_not_saved = ""
+    async def obstacles(self, name: str) -> Obstacles:
+        """Return what is in the way of a move of the service `name` from this node, or to it."""
+        found = Obstacles(_SEVERAL if len(self.units) > 1 else "")
         for guest in self.units.values():
-            live, saved = await guest.obstacles(name, self._service(), self._provided)
-            why_not_live = why_not_live or live
-            why_not_saved = why_not_saved or saved
-        return why_not_live, why_not_saved
+            more = await guest.obstacles(name, self._service(), self._provided)
+            found = Obstacles(
+                found.why_not_live or more.why_not_live,
+                found.why_not_saved or more.why_not_saved,
+                found.why_not_now or more.why_not_now,
+            )
+        return found
 
     @property
     def migration_limit_s(self) -> float:
         """After how long the command that migrates is killed."""
-        return self._service().migration_timeout_s + 2 * orders.ANSWER_S
+        return self._service().migration_timeout_s + 2 * orders.ANSWER_S + jobs.FINISH_S + jobs.CANCEL_S
 
-    def expect_migration(self) -> None:
-        """Prepare for `migrate`, which can be interrupted from now on."""
+    def expect_migration(self, *, must_leave: bool) -> None:
+        """Prepare for `migrate`, which can be interrupted from now on. See `Workload.migrate`."""
+        self._must_leave = must_leave
         self._copy = trio.CancelScope()
         self.transfer = Transfer(has_receiver=self.transfer.has_receiver)
 
@@ -207,10 +231,14 @@ class Attendant(ServiceSource):
             "TOTEMD_SOURCE": str(self._nodeid),
             "TOTEMD_TARGET": str(target),
         }
+        if self._must_leave:
+            variables["TOTEMD_MUST_LEAVE"] = "1"
         report = await self._run_migration(guest.name, variables)
         if report.progress.phase is Phase.RELEASING or await guest.settle():
             self._report(replace(self.transfer, progress=replace(self.transfer.progress, phase=Phase.RELEASING)))
             return ""
+        if report.has_job:
+            self._await_job(guest)
         self.restart()
         self._report(replace(self.transfer, is_impossible=report.is_impossible))
         return report.cause or "the copy of its memory was interrupted"
@@ -293,6 +321,7 @@ class _Guest:
     def __init__(self, name: str) -> None:
         self.name, self.directory = name, runtime.DIRECTORIES / name
         self.result = self._verdict = _Result()
+        self.has_job = False
         self._circumstances: object = None
         self._expires_at = 0.0
         self._note: runs.Note | None = None
@@ -332,28 +361,28 @@ class _Guest:
             qemu.silence_s = _ANSWER_S
             yield qemu
 
-    async def obstacles(self, name: str, service: Definition, provided: trial.Provided) -> tuple[str, str]:
+    async def obstacles(self, name: str, service: Definition, provided: trial.Provided) -> Obstacles:
         try:
             return await in_thread(
                 self._obstacles, name, service, provided, abandon_on_cancel=True, limiter=self._thread
             )
         except BlockingIOError:
             # The guest is starting or moving. The next move finds out for itself.
-            return "", ""
+            return Obstacles()
         except (OperatorError, OSError, TotemdClientError) as error:
-            return str(error), ""
+            return Obstacles(str(error))
 
-    def _obstacles(self, name: str, service: Definition, provided: trial.Provided) -> tuple[str, str]:
+    def _obstacles(self, name: str, service: Definition, provided: trial.Provided) -> Obstacles:
         if not self.directory.exists():
             receiver_unit.read_inherited(self.name)
             if not self.has_receiver:
                 reception.admit(self.name, service, provided)
-            return "", ""
+            return Obstacles()
         with self._connected(patience_s=_MONITOR_S) as qemu, files_at(None, "guest", _ANSWER_S) as files:
             guest = running.describe(qemu, self.directory)
             why_not_live = Guest(self.name, self.directory, files, name).why_not_live(qemu, guest, _other_members())
             why_not_live = why_not_live or diskless.obstacle(guest.started.settings, provided, diskless.describe(qemu))
-            return why_not_live, mobility.why_not_saved(self.name, guest)
+            return Obstacles(why_not_live, mobility.why_not_saved(self.name, guest), jobs.obstacle(guest.jobs))
 
     async def examine(self, provided: trial.Provided, *, afresh: bool) -> None:
         # Another operation, a busy QEMU, a shortage or a restart of the store leaves the last result standing.
@@ -400,6 +429,7 @@ class _Guest:
                 text = "the guest stays paused until the shared files record that its migration is given up"
                 return replace(self.result, conditions=(Condition(PAUSED_GUEST, self.name, text, harms_clients=True),))
             guest = running.describe(qemu, self.directory)
+            self.has_job = bool(guest.jobs)
             started = guest.started
             conditions = (*self._diversion(guest.note), *self._pause(qemu, started))
             # Without a saved state, any QEMU will do.

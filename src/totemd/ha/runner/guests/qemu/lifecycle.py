@@ -22,6 +22,7 @@ from totemd.ha.core.model.memory import MIB
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
     drives,
+    jobs,
     keeper,
     mobility,
     orders,
@@ -36,6 +37,7 @@ from totemd.ha.runner.guests.qemu import (
     transfer,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.jobs import Busy
 from totemd.ha.runner.guests.qemu.orders import Ask
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.resumption import InFile, InReceiver, Memory
@@ -79,7 +81,7 @@ def main(action: str, name: str) -> None:
             _migrate(guest, Qemu(directory, runtime.read_pid(directory)), int(token))
         elif action == "leave":
             if pid := runtime.read_pid(directory):
-                guest.stop(Qemu(directory, pid), moving=True, may_refuse=True)
+                _leave(guest, Qemu(directory, pid))
                 # The stop command, which is waiting for its turn, copies this to the unit's log.
                 with suppress(OSError):
                     (directory / "left").write_text("\n".join(map(printable, lines)))
@@ -101,14 +103,25 @@ def _start(guest: "Guest", token: int) -> None:
     os._exit(0)
 
 
+def _leave(guest: "Guest", qemu: Qemu) -> None:
+    try:
+        guest.stop(qemu, moving=True, may_refuse=True)
+    except Busy as cause:
+        _log(str(cause))
+        raise SystemExit(os.EX_TEMPFAIL) from None
+
+
 def _migrate(guest: "Guest", qemu: Qemu, token: int) -> None:
     def tell(report: Report) -> None:
         print(encode(report).decode().rstrip(), flush=True)
 
     source = int(os.environ["TOTEMD_SOURCE"])
     target = int(os.environ["TOTEMD_TARGET"])
+    must_leave = "TOTEMD_MUST_LEAVE" in os.environ
     try:
-        guest.migrate(qemu, token, source, target, lambda progress: tell(Report(progress)))
+        guest.migrate(qemu, token, source, target, lambda progress: tell(Report(progress)), must_leave=must_leave)
+    except Busy as cause:
+        tell(Report(cause=printable(str(cause))[:CAUSE_MAX], has_job=True))
     except (OperatorError, OSError, TotemdClientError) as error:
         tell(Report(cause=printable(str(error))[:CAUSE_MAX], is_impossible=isinstance(error, Immovable)))
 
@@ -293,15 +306,25 @@ class Guest:
         return obstacle
 
     def migrate(
-        self, qemu: Qemu, token: int, source: NodeId, target: NodeId, report: Callable[[Progress], None]
+        self,
+        qemu: Qemu,
+        token: int,
+        source: NodeId,
+        target: NodeId,
+        report: Callable[[Progress], None],
+        *,
+        must_leave: bool = False,
     ) -> None:
         """Copy the guest into a receiver, and tell QEMU to end. `sending.recover` must follow an error or a kill.
 
-        Raises Immovable, OperatorError, OSError or TotemdClientError.
+        With `must_leave`, cancel its block jobs. Raises Busy, Immovable, OperatorError, OSError or TotemdClientError.
         """
         if not sending.recover(self._files, self._name, self._directory, qemu):
             raise OperatorError("its previous migration cannot be taken back yet")
+        if must_leave:
+            jobs.end(qemu, self._directory)
         guest = running.describe(qemu, self._directory)
+        jobs.refuse(guest.jobs)
         if obstacle := self.why_not_live(qemu, guest, [target]):
             raise Immovable(obstacle)
         started = guest.started
@@ -337,7 +360,8 @@ class Guest:
         handover.name(Note(started.run, header=header, source=source))
         self._check_unchanged(qemu, opened)
         runtime.commit(self._directory, Commitment.ENDING)
-        (self._directory / "left").write_text(f"{self._name} has copied its memory to node {target}\n")
+        lines = [*jobs.cancelled(self._name, self._directory), f"{self._name} has copied its memory to node {target}"]
+        (self._directory / "left").write_text("\n".join(lines) + "\n")
         # The unit's stop begins while QEMU frees its memory, and waits for that.
         try:
             qemu.ask("quit")
@@ -346,12 +370,13 @@ class Guest:
         report(Progress(Phase.RELEASING))
 
     def _check_unchanged(self, qemu: Qemu, opened: Sequence[drives.Drive]) -> None:
+        jobs.refuse(jobs.read(qemu))
         if qemu.status() != "postmigrate" or qemu.drives() != opened:
             raise QemuError("another monitor has let the guest continue, or has changed its disks")
 
     # Stopping
 
-    def stop(self, qemu: Qemu, *, moving: bool, may_refuse: bool = False) -> None:
+    def stop(self, qemu: Qemu, *, moving: bool, may_refuse: bool = False, is_retry: bool = False) -> None:
         """Return once QEMU has ended. With `may_refuse`, raise OperatorError rather than lose anything."""
         if not self._recover(qemu):
             if may_refuse:
@@ -359,6 +384,8 @@ class Guest:
             self._log(f"{self._name} must not run on here, because another node may have its memory")
             qemu.end()
             return
+        if moving:
+            self._clear_jobs(qemu, may_refuse=may_refuse)
         started = runtime.read_started(self._directory)
         note, timeout_s = Note(started.run), started.settings.shutdown_timeout_s
         doubt = ""
@@ -377,6 +404,10 @@ class Guest:
         if moving:
             if not (obstacle := doubt or save()):
                 return
+            # A job may have begun during the save. Its end can change the images, so all is decided again.
+            if self._clear_jobs(qemu, may_refuse=may_refuse) and not is_retry:
+                self.stop(qemu, moving=True, is_retry=True)
+                return
             self._log(f"{self._name} is not saved, because {obstacle}")
         if self._shut_down(qemu, timeout_s, unpauses=not may_refuse):
             return
@@ -386,6 +417,19 @@ class Guest:
         if not doubt or save():
             self._log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
             qemu.end()
+
+    def _clear_jobs(self, qemu: Qemu, *, may_refuse: bool) -> bool:
+        """Raise Busy for a block job if `may_refuse`, or else end it. Return whether one has ended."""
+        has_ended = False
+        # A QEMU that does not answer or obey fails the save, which then says why.
+        with suppress(OSError):
+            if may_refuse:
+                jobs.refuse(jobs.read(qemu))
+            else:
+                has_ended = jobs.end(qemu, self._directory)
+        for line in jobs.cancelled(self._name, self._directory):
+            self._log(line)
+        return has_ended
 
     def _recover(self, qemu: Qemu) -> bool:
         try:
@@ -401,7 +445,7 @@ class Guest:
         try:
             saved.undo_interrupted(qemu)
             guest = running.describe(qemu, self._directory)
-            if obstacle := mobility.obstacle(guest):
+            if obstacle := jobs.obstacle(guest.jobs) or mobility.obstacle(guest):
                 return obstacle
             was_paused = guest.status == "paused"
             # After a live snapshot the definition has to change, and the images decide alone.
@@ -416,6 +460,8 @@ class Guest:
             saved.seal(describe(paused=was_paused, clocks=clocks))
             if qemu.status() == "running":
                 raise QemuError("another monitor has let the guest continue")
+            if obstacle := jobs.obstacle(jobs.read(qemu)):
+                raise QemuError(obstacle)
         except OSError as error:
             with suppress(OSError):
                 if not was_paused:

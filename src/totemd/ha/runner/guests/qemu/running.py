@@ -5,8 +5,9 @@ It is read from QEMU and the kernel at each use, so it does not matter which rel
 
 from pathlib import Path
 
-from totemd.ha.runner.guests.qemu import runtime
+from totemd.ha.runner.guests.qemu import jobs, runtime
 from totemd.ha.runner.guests.qemu.drives import Drive
+from totemd.ha.runner.guests.qemu.jobs import Job
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Note
 from totemd.ha.runner.guests.qemu.runtime import Started
@@ -24,6 +25,7 @@ class Running:
     devices: tuple[str, ...]
     written: tuple[str, ...]
     """The paths or URLs of the images that it can write."""
+    jobs: tuple[Job, ...]
 
     @property
     def note(self) -> Note:
@@ -39,4 +41,5 @@ def describe(qemu: Qemu, directory: Path) -> Running:
         drives=qemu.drives(),
         devices=qemu.devices(),
         written=tuple(qemu.writable_disks()),
+        jobs=jobs.read(qemu),
     )

@@ -48,6 +48,7 @@ class Report:
     cause: str = ""
     """Why the guest stays."""
     is_impossible: bool = False
+    has_job: bool = False
 
 
 def receiver_directory(name: str) -> Path:

@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from totemd.ha.runner.guests.qemu import attachment, channel, diskless
+from totemd.ha.runner.guests.qemu import attachment, channel, diskless, jobs
+from totemd.ha.runner.guests.qemu.jobs import Busy
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.record import record, replace
 
@@ -137,12 +138,14 @@ def send(
     """Copy the memory, and close `connection`. On return the guest is paused, and its disks are flushed.
 
     The receiver may have rejected the memory: unless it confirms, the caller must let the guest continue.
+    A block job raises Busy.
     `report` may raise to cancel. After any exception a guest that was running runs on, so the receiver is outdated.
     """
     with connection:
         was_running = qemu.status() == "running"
         if was_running and (cause := obstacle(qemu)):
             raise QemuError(cause)
+        jobs.refuse(jobs.read(qemu))
         layout = diskless.describe(qemu)
         try:
             sent = _Copy(qemu, connection, limits, report).run(key, is_running=was_running)
@@ -278,6 +281,9 @@ class _Copy:
         status = content.get("status")
         if message.get("event") == "STOP":
             self._note_pause(message["timestamp"])
+        elif message.get("event") == "JOB_STATUS_CHANGE" and status == "created":
+            # A job fails the last phase, or writes to disks that QEMU has given up.
+            raise Busy(f"its block job {content['id']} has begun during the copy")
         elif status in ("completed", "failed", "cancelled"):
             self._has_ended = True
         elif message.get("id") == self._query:
