@@ -13,6 +13,7 @@ import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -41,6 +42,17 @@ SAVED = "-m 1G" if is_debian12() else "-readconfig /dev/null"
 """With this option, a move saves and resumes the guest. A round size has that effect only before QEMU 9."""
 MOVES = int(os.environ.get("TOTEMD_GUEST_MOVES", "14"))
 SEED = int(os.environ.get("TOTEMD_GUEST_SEED", "1"))
+
+
+def for_this_qemu(text):
+    """Follow the note of docs/troubleshooting.md for an old QEMU without KVM, which Debian 12's hosts have here."""
+    if not is_debian12():
+        return text
+    return re.sub(r"-m (\d+)G", lambda size: guest.memory_option(int(size[1]) * 1024), text)
+
+
+def steps_for_this_qemu(commands):
+    return [replace(step, command=for_this_qemu(step.command)) for step in commands]
 
 
 class Hypervisors(BootedCluster):
@@ -86,7 +98,7 @@ class Hypervisors(BootedCluster):
 
     def redefine(self, *options, settings=""):
         """Boot the guest with these additions to the example. Return its node and boot."""
-        text = "\n".join([settings, (ROOT / "examples/qemu/vm1.qemu").read_text(), *options, ""])
+        text = "\n".join([settings, for_this_qemu((ROOT / "examples/qemu/vm1.qemu").read_text()), *options, ""])
         self.shell("hake", f"cat >{DEFINITION} && totemctl service restart vm1", text)
         return self.counts_on(*NAMES)
 
@@ -139,7 +151,7 @@ class Hypervisors(BootedCluster):
 def typed(tmp_path_factory):
     with ExitStack() as stack:
         site = Hypervisors(stack, tmp_path_factory.mktemp("shared"))
-        install, *setup = steps(PAGE, "Set up a guest")
+        install, *setup = steps_for_this_qemu(steps(PAGE, "Set up a guest"))
         assert install.command == "apt install qemu-system-x86"
         for host in site.nodes:
             host.install("qemu")
@@ -165,6 +177,10 @@ def site(typed):
 
 def test_the_example_is_the_definition_of_the_page():
     assert (ROOT / "examples/qemu/vm1.qemu").read_text().partition("\n")[2] in PAGE.read_text()
+
+
+def test_the_tests_follow_the_note_on_old_emulators():
+    assert f"`{guest.memory_option(1024)}` for `-m 1G`" in (ROOT / "docs/troubleshooting.md").read_text()
 
 
 @pytest.mark.parametrize("method", ["live", "saved"])
