@@ -1,23 +1,32 @@
 """The judge of live migrations on invented histories, and the cases that seeds draw."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from totemd.ownership.migration import Phase
+from totemd_lab.failover.migration import day_two
+from totemd_lab.failover.migration.changes import CHANGES
 from totemd_lab.failover.migration.disturbances import PHASES
 from totemd_lab.failover.migration.rounds import CASES, SEEDS_PER_DECK, draw
 from totemd_lab.guest import Report, parse_reports
 from totemd_lab.judges.guests import (
     Aftermath,
+    Copy,
+    Departure,
+    Fate,
+    Forecast,
     Harm,
     Sighting,
     Stage,
     check_copies,
+    check_departure,
     check_move,
     check_reports,
     parse_rings,
     permitted,
+    read_forecast,
 )
 from totemd_lab.judges.services import Violation
 
@@ -145,3 +154,91 @@ def test_a_selected_case_is_replayed_with_the_details_of_its_seed():
     drawn = draw(3)
     for event in drawn.events:
         assert draw(3, [str(event.case)]) == replace(drawn, events=[event])
+
+
+@pytest.mark.parametrize(
+    ("sequel", "expected"),
+    [("found 1 0, count 2 0", "fine"), ("stale 1 1", "other disk state"), ("count 1 1", "two copies")],
+)
+def test_an_older_disk_may_meet_a_boot_but_not_the_memory(sequel, expected):
+    history = reports(f"found 0 0, count 1 0, count 1 1, {sequel}")
+    assert verdict(partial(check_reports, may_rewind=True), history) == expected
+
+
+SOURCE = Copy("hake", pid=1, started_at=0, images=frozenset({11, 12}))
+RECEIVER = SOURCE._replace(host="ling", pid=2, started_at=8)
+LOADER = RECEIVER._replace(started_at=11)
+LIVE = Departure(STAYED.reports, SOURCE, RECEIVER, left_at=10)
+DEPARTURES = {
+    Fate.LIVE: LIVE,
+    Fate.SAVED: replace(LIVE, after=LOADER),
+    Fate.COLD: replace(LIVE, after=LOADER, reports=SHUT_DOWN.reports, findings_before={"not-live"}),
+    Fate.REFUSED: replace(LIVE, after=SOURCE, has_succeeded=False),
+    Fate.DOWN: replace(LIVE, after=None, has_succeeded=False, findings_after={"unloadable-state"}),
+}
+
+
+@pytest.mark.parametrize("fate", Fate)
+@pytest.mark.parametrize("said", [Fate.LIVE, Fate.SAVED, Fate.COLD, Fate.REFUSED, None])
+def test_a_dry_run_must_name_what_then_happens(said, fate):
+    seen = DEPARTURES[fate]
+    assert seen.fate is fate
+    assert verdict(check_departure, seen) == "fine"
+    expected = "fine" if said is fate else "wrong dry run"
+    assert verdict(check_departure, replace(seen, forecast=Forecast(said, "ling"))) == expected
+
+
+@pytest.mark.parametrize(
+    ("fate", "differences", "expected"),
+    [
+        (Fate.LIVE, {"after": RECEIVER._replace(images=frozenset({11, 13}))}, "other disk state"),
+        (Fate.SAVED, {"after": LOADER._replace(images=frozenset({11}))}, "other disk state"),
+        (Fate.COLD, {"after": LOADER._replace(images=frozenset({11, 13}))}, "fine"),
+        (Fate.COLD, {"findings_before": {"emulated"}}, "cold boot"),
+        (Fate.COLD, {"findings_before": (), "findings_after": {"not-live"}}, "cold boot"),
+        (Fate.COLD, {"findings_before": (), "forecast": Forecast(Fate.COLD, "ling")}, "cold boot"),
+        (Fate.DOWN, {"findings_after": {"not-live"}}, "not running"),
+        (
+            Fate.SAVED,
+            {"after": LOADER._replace(host="hake"), "forecast": Forecast(Fate.SAVED, "ling")},
+            "wrong dry run",
+        ),
+        (Fate.LIVE, {"has_succeeded": False, "forecast": Forecast(Fate.LIVE, "ling")}, "false status"),
+        (Fate.REFUSED, {"has_succeeded": True, "forecast": Forecast(Fate.REFUSED, "ling")}, "false status"),
+    ],
+)
+def test_what_a_planned_departure_may_cost(fate, differences, expected):
+    assert verdict(check_departure, replace(DEPARTURES[fate], **differences)) == expected
+
+
+def test_a_boot_on_an_older_disk_counts_although_it_repeats_the_number_of_its_predecessor():
+    assert replace(LIVE, reports=reports("count 2 9, found 1 5, count 2 0")).fate is Fate.COLD
+
+
+@pytest.mark.parametrize(
+    ("status", "methods", "fate"),
+    [
+        (0, ["live"], Fate.LIVE),
+        (0, ["shutdown"], Fate.COLD),
+        (0, ["unknown"], None),
+        (0, [], None),
+        (1, [], Fate.REFUSED),
+    ],
+)
+def test_a_dry_run_is_read_from_its_status_and_its_plan(status, methods, fate):
+    assert read_forecast(status, methods, "ling") == Forecast(fate, "ling")
+
+
+def test_a_round_of_day_two_has_each_change_once_and_can_be_replayed_in_part():
+    drawn = day_two.draw(2)
+    assert sorted(event.case.name for event in drawn.events) == sorted(CHANGES)
+    for event in drawn.events:
+        assert day_two.draw(2, [str(event.case)]) == replace(drawn, events=[event])
+
+
+def test_the_seeds_of_day_two_reach_each_case_and_keep_off_a_mount_those_that_need_a_directory():
+    rounds = [day_two.draw(seed) for seed in range(28)]
+    assert {event.case for drawn in rounds for event in drawn.events} == set(day_two.CASES)
+    on_mounts = [event.case for drawn in rounds if drawn.own_mount for event in drawn.events]
+    assert on_mounts
+    assert not any(case.needs_directory for case in on_mounts)

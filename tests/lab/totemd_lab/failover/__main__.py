@@ -11,6 +11,9 @@ Each host has containers or guests that belong to no service, and engines become
 short rounds with the units whose payload is hard to find; two seeds have each of them once.
 With --migration, a guest moves live, and each move meets a fault or a command in one of its phases. Such a round
 goes on after a violation that has left the guest running.
+With --day-two, an administrator changes that guest's definition, images, media, devices or QEMU, before or during a
+move or a shutdown. Its memory must never meet another disk, its disk must have one writer, each dry run must be right,
+and health must announce each boot. Each event gets a new guest, so a round goes on after a violation.
 With --latent, hosts get one or two faults that may show only at the next failover. What status, health and a dry run
 predict is compared with what a client gets after a power cut, a drain or a move, and all must be normal a minute after
 the faults have ended. Definitions also change during slow starts and stops.
@@ -21,6 +24,7 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from math import inf
@@ -42,6 +46,7 @@ from totemd_lab.failover.latent import judge as latent_judge
 from totemd_lab.failover.latent import rounds as latent_rounds
 from totemd_lab.failover.management import rounds as management_rounds
 from totemd_lab.failover.management.steps import STEPS as MANAGEMENT_STEPS
+from totemd_lab.failover.migration import day_two
 from totemd_lab.failover.migration import rounds as migration_rounds
 from totemd_lab.failover.steps import STEPS
 from totemd_lab.failover.storage import rounds as disk_rounds
@@ -83,12 +88,16 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--users", nargs="*", choices=USERS, metavar="NAME", help=users)
     parser.add_argument("--stop-seconds", type=float, metavar="S", help="with --disk, how long a planned stop takes")
     parser.add_argument("--migration", nargs="*", metavar="CASE", help=migration_rounds.HELP)
+    parser.add_argument("--day-two", nargs="*", metavar="CASE", help=day_two.HELP)
     parser.add_argument("--latent", nargs="*", metavar="FAULT", help=latent_rounds.HELP)
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("needs root")
     if arguments.migration is not None:
-        _check_migration(parser, arguments)
+        _check_migration(parser, arguments, "migration", migration_rounds.select)
+        return arguments
+    if arguments.day_two is not None:
+        _check_migration(parser, arguments, "day_two", day_two.select)
         return arguments
     if arguments.latent is not None:
         _check_latent(parser, arguments)
@@ -139,11 +148,13 @@ def _check_latent(parser: argparse.ArgumentParser, arguments: argparse.Namespace
         parser.error(f"faults of disks need {REQUIREMENTS}")
 
 
-def _check_migration(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> None:
-    if _given(parser, arguments) - {"migration", "seconds", "seed", "release", "repeat"}:
-        parser.error("--migration takes only --seconds, --seed, --release and --repeat")
-    for pattern in arguments.migration:
-        if not migration_rounds.select(pattern):
+def _check_migration(
+    parser: argparse.ArgumentParser, arguments: argparse.Namespace, option: str, select: Callable[[str], object]
+) -> None:
+    if _given(parser, arguments) - {option, "seconds", "seed", "release", "repeat"}:
+        parser.error("--migration and --day-two take only --seconds, --seed, --release and --repeat")
+    for pattern in getattr(arguments, option):
+        if not select(pattern):
             parser.error(f"no such case, see --help: {pattern}")
 
 
@@ -152,6 +163,10 @@ def _play_migration(
 ) -> int:
     drawn = migration_rounds.draw(seed, arguments.migration * arguments.repeat)
     return migration_rounds.play(drawn, image, coverage, deadline)
+
+
+def _play_day_two(arguments: argparse.Namespace, image: Image, tally: day_two.Tally, seed: int, deadline: float) -> int:
+    return day_two.play(day_two.draw(seed, arguments.day_two * arguments.repeat), image, tally, deadline)
 
 
 def _play_latent(
@@ -190,6 +205,9 @@ def main() -> int:
         if arguments.migration is not None:
             figures = migration_rounds.Coverage()
             play = partial(_play_migration, arguments, snapshot(stack, arguments.release), figures)
+        elif arguments.day_two is not None:
+            figures = day_two.Tally()
+            play = partial(_play_day_two, arguments, snapshot(stack, arguments.release), figures)
         elif arguments.latent is not None:
             figures = latent_judge.Tally()
             play = partial(_play_latent, arguments, snapshot(stack, arguments.release), figures)

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from enum import Enum, IntEnum, auto
+from enum import Enum, IntEnum, StrEnum, auto
 from typing import NamedTuple
 
 from totemd_lab.guest import Report
@@ -97,13 +97,111 @@ class Aftermath:
         return self.reports[-1].boot - self.reports[0].boot
 
 
+class Fate(StrEnum):
+    """What a planned move or a clean shutdown does to a guest."""
+
+    LIVE = "live"
+    SAVED = "saved"
+    COLD = "cold"
+    REFUSED = "refused"
+    """It runs on in the same process."""
+    DOWN = "down"
+
+
+class Copy(NamedTuple):
+    """A QEMU process that runs the guest."""
+
+    host: str
+    pid: int
+    started_at: float
+    images: frozenset[int]
+    """The inodes of the images that it has open."""
+
+
+@dataclass(frozen=True)
+class Forecast:
+    """The answer of a dry run. Its fate is None if it cannot tell."""
+
+    fate: Fate | None
+    target: str
+
+
+@dataclass(frozen=True)
+class Departure:
+    """What was seen from a planned move or a clean shutdown until the cluster was at rest."""
+
+    reports: Sequence[Report]
+    before: Copy
+    after: Copy | None
+    left_at: float
+    """When the guest last ran in the process `before`."""
+    has_succeeded: bool = True
+    """Whether the command has exited with 0."""
+    forecast: Forecast | None = None
+    """None if no dry run applies."""
+    findings_before: Collection[str] = ()
+    """The kinds of the guest's warnings, if they have made health fail."""
+    findings_after: Collection[str] = ()
+
+    @property
+    def fate(self) -> Fate:
+        if self.after is None:
+            return Fate.DOWN
+        if any(report.word == "found" for report in self.reports):
+            return Fate.COLD
+        if (self.after.host, self.after.pid) == (self.before.host, self.before.pid):
+            return Fate.REFUSED
+        # Only a receiver exists while the guest still runs on the source.
+        return Fate.LIVE if self.after.started_at < self.left_at else Fate.SAVED
+
+
+_FATES = {"live": Fate.LIVE, "saved": Fate.SAVED, "shutdown": Fate.COLD, "refused": Fate.REFUSED}
+ANNOUNCE_BOOT = frozenset({"not-live", "replaced-image"})
+EXPLAIN_OUTAGE = frozenset({"unloadable-state", "replaced-image", "diverted"})
+
+
+def read_forecast(status: int, methods: Sequence[str], target: str) -> Forecast:
+    """Interpret the exit status of a dry run, and the methods in its plan."""
+    if status:
+        return Forecast(Fate.REFUSED, target)
+    return Forecast(_FATES.get(methods[0]) if methods else None, target)
+
+
+def check_departure(seen: Departure) -> None:
+    """Raise Violation if memory has met other images, the dry run was wrong, or a boot or outage was a surprise."""
+    fate = seen.fate
+    if seen.after and fate in (Fate.LIVE, Fate.SAVED) and seen.after.images != seen.before.images:
+        inodes = f"{sorted(seen.before.images)}, and has resumed with {sorted(seen.after.images)}"
+        raise Violation("other disk state", f"the guest had the images {inodes}")
+    if fate is Fate.COLD and ANNOUNCE_BOOT.isdisjoint(seen.findings_before):
+        raise Violation("cold boot", "health had not announced it")
+    if fate is Fate.DOWN and EXPLAIN_OUTAGE.isdisjoint(seen.findings_after):
+        raise Violation("not running", "the guest is down, and no finding says why")
+    if seen.forecast:
+        _check_forecast(seen.forecast, seen)
+
+
+def _check_forecast(forecast: Forecast, seen: Departure) -> None:
+    if forecast.fate is not seen.fate:
+        raise Violation("wrong dry run", f"it said {forecast.fate or 'unknown'}, but the result is {seen.fate}")
+    assert seen.after is not None
+    is_refused = seen.fate is Fate.REFUSED
+    if not is_refused and seen.after.host != forecast.target:
+        raise Violation("wrong dry run", f"it said {forecast.target}, but the guest is on {seen.after.host}")
+    if seen.has_succeeded == is_refused:
+        raise Violation("false status", f"the command's exit status does not match the result {seen.fate}")
+
+
 def parse_rings(log: str) -> list[set[int]]:
     """Return the members of each ring in a daemon's log."""
     return [set(map(int, members.split(", "))) for members in re.findall(r"formed: members (\d+(?:, \d+)*)", log)]
 
 
-def check_reports(reports: Iterable[Report]) -> None:
-    """Raise Violation unless one guest, with its own memory and disk, can have printed this since its first boot."""
+def check_reports(reports: Iterable[Report], *, may_rewind: bool = False) -> None:
+    """Raise Violation unless one guest, with its own memory and disk, can have printed this since its first boot.
+
+    With `may_rewind`, an administrator has provided an older disk, which a boot may find.
+    """
     stored = (0, 0)
     expected = None
     for word, boot, step in reports:
@@ -113,7 +211,7 @@ def check_reports(reports: Iterable[Report]) -> None:
         if word == "wrong":
             raise Violation("damaged memory", f"a page had changed at {where}")
         if word == "found":
-            if (boot, step) < stored:
+            if (boot, step) < stored and not may_rewind:
                 raise Violation("lost write", f"the disk ends at {where}, but {stored} was acknowledged")
             expected = (boot + 1, 0)
         if word == "count":

@@ -1,6 +1,6 @@
 """Observe a cluster from outside.
 
-Usage: probes.py request ADDRESS | holders SECONDS PROGRAMS CGROUP... | echo ADDRESS PORT | guest IMAGE HOSTS
+Usage: probes.py request ADDRESS | holders SECONDS PROGRAMS CGROUP... | echo ADDRESS PORT | guest IMAGES HOSTS
 Each prints JSON arrays that start with the monotonic time, and runs until it is killed.
 """
 
@@ -177,32 +177,33 @@ def holders(interval_s: float, programs: dict[str, str], cgroups: list[str]) -> 
         time.sleep(max(interval_s, 9 * cost_s))
 
 
-def _writers(image: str, cgroup: str) -> set[int]:
-    """Return the QEMU processes of a host that have a file with the name `image` open for writing."""
+def _writers(images: list[str], cgroup: str) -> set[int]:
+    """Return the QEMU processes of a host that have a file with one of these names open for writing."""
     writers = set()
     for directory in glob.glob(f"{cgroup}/system.slice/*qemu*/**/", recursive=True):
         for pid in map(int, _read(f"{directory}cgroup.procs").split()):
             # QEMU's fork for its bridge helper has the files too, but only one thread.
             with suppress(OSError):
-                if len(os.listdir(f"/proc/{pid}/task")) > 1 and _writes(pid, image):
+                if len(os.listdir(f"/proc/{pid}/task")) > 1 and _writes(pid, images):
                     writers.add(pid)
     return writers
 
 
-def _writes(pid: int, image: str) -> bool:
+def _writes(pid: int, images: list[str]) -> bool:
     for number in os.listdir(f"/proc/{pid}/fd"):
         link = f"/proc/{pid}/fd/{number}"
         with suppress(OSError):
-            if os.readlink(link).endswith(f"/{image}") and os.lstat(link).st_mode & stat.S_IWUSR:
+            name = os.path.basename(os.readlink(link)).removesuffix(" (deleted)")
+            if name in images and os.lstat(link).st_mode & stat.S_IWUSR:
                 return True
     return False
 
 
-def guest(image: str, hosts: dict[str, dict[str, str]]) -> None:
+def guest(images: list[str], hosts: dict[str, dict[str, str]]) -> None:
     """Report the hosts on which a guest has ticked, and the writers of its disk. A host has "ticks" and "cgroup"."""
 
     def find_writers() -> set[tuple[str, int]]:
-        return {(name, pid) for name, host in hosts.items() for pid in _writers(image, host["cgroup"])}
+        return {(name, pid) for name, host in hosts.items() for pid in _writers(images, host["cgroup"])}
 
     _take_priority()
     sizes = dict.fromkeys(hosts, 0)
@@ -230,6 +231,6 @@ if __name__ == "__main__":
     elif sys.argv[1] == "echo":
         echo(sys.argv[2], int(sys.argv[3]))
     elif sys.argv[1] == "guest":
-        guest(sys.argv[2], json.loads(sys.argv[3]))
+        guest(sys.argv[2].split(","), json.loads(sys.argv[3]))
     else:
         holders(float(sys.argv[2]), json.loads(sys.argv[3]), sys.argv[4:])

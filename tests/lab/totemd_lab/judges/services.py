@@ -47,6 +47,7 @@ Kind = Literal[
     "cold boot",
     "receiver left",
     "not live",
+    "wrong dry run",
     "broken connection",
     "false ok",
     "false alarm",

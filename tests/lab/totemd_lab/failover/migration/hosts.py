@@ -42,6 +42,7 @@ qemu-system-x86_64 -machine pc-q35-7.2 -accel tcg -nodefaults -display none
 """
 _PROBE = (sys.executable, "-P", probes.__file__)
 _RECENT_S = 0.3
+_DISK_NAMES = f"vm1.raw,vm1.qcow2,{Path(DEVICE).name}"
 
 
 class GuestHosts(BootedCluster):
@@ -72,11 +73,12 @@ class GuestHosts(BootedCluster):
         self._install_qemu()
         self.create_cluster(NAMES, failure_timeout_s=2)
         hosts = {node.name: {"ticks": str(node.out / "ticks"), "cgroup": str(node.cgroup)} for node in self.nodes}
-        self._probe = Process(Machine(), [*_PROBE, "guest", "vm1.raw", json.dumps(hosts)], self.shared / "sightings")
+        self._probe = Process(Machine(), [*_PROBE, "guest", _DISK_NAMES, json.dumps(hosts)], self.shared / "sightings")
         stack.callback(self._probe.close)
         self._probe_output = stack.enter_context(self._probe.output.open())
         self._partial_line = ""
         self._sightings: list[Sighting] = []
+        self._forgotten_bytes = 0
 
     def _install_qemu(self) -> None:
         """Unpack the packages once. Running dpkg on each host would take half of a round's preparation."""
@@ -135,7 +137,14 @@ class GuestHosts(BootedCluster):
         return bool(self.echoes(began))
 
     def reports(self) -> list[guest.Report]:
-        return guest.parse_reports((self.shared / "vm1.log").read_text(errors="replace"))
+        output = (self.shared / "vm1.log").read_bytes()[self._forgotten_bytes :]
+        return guest.parse_reports(output.decode(errors="replace"))
+
+    def forget(self) -> None:
+        """Begin a new history, for a stopped guest that gets a new disk."""
+        self._forgotten_bytes = (self.shared / "vm1.log").stat().st_size
+        self.sightings()
+        self._sightings.clear()
 
     def rings(self, name: str, since: float) -> list[set[int]]:
         """Return the members of each ring that a host has formed since a time of day."""

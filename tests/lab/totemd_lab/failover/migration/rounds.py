@@ -112,7 +112,7 @@ def draw(seed: int, patterns: Sequence[str] = ()) -> Round:
 def play(drawn: Round, image: Image, coverage: Coverage, deadline: float = inf, evidence: Path | None = None) -> int:
     """Play a round, and return the number of its events that began before `deadline`. Raises Violation."""
     storage = "its own mount" if drawn.own_mount else "a shared directory"
-    _say(f"seed {drawn.seed}: the guest is on {storage}, and dirties {drawn.dirty_mib_per_s} MiB/s")
+    say(f"seed {drawn.seed}: the guest is on {storage}, and dirties {drawn.dirty_mib_per_s} MiB/s")
     violations = []
     played = 0
     with ExitStack() as stack:
@@ -124,24 +124,24 @@ def play(drawn: Round, image: Image, coverage: Coverage, deadline: float = inf, 
             for event in takewhile(lambda _: time.monotonic() < deadline, drawn.events):
                 played += 1
                 if violation := _play_event(hosts, event, coverage):
-                    _say(f"    VIOLATION: {violation}; replay: --seed {drawn.seed} --migration {event.case}")
-                    _save_evidence(hosts, evidence)
+                    say(f"    VIOLATION: {violation}; replay: --seed {drawn.seed} --migration {event.case}")
+                    save_evidence(hosts, evidence)
                     violations.append(violation)
         except Exception:
-            _save_evidence(hosts, evidence)
+            save_evidence(hosts, evidence)
             raise
     if violations:
         raise violations[0]
     return played
 
 
-def _save_evidence(hosts: GuestHosts, parent: Path | None) -> None:
+def save_evidence(hosts: GuestHosts, parent: Path | None) -> None:
     directory = Path(tempfile.mkdtemp(prefix="totemd-failover-", dir=parent))
     hosts.save_journals(directory)
     print(f"The journals and the guest's output are in {directory}", flush=True)
 
 
-def _say(text: str) -> None:
+def say(text: str) -> None:
     print(f"[{time.monotonic():.1f}] {text}", flush=True)
 
 
@@ -164,7 +164,7 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
     target = others(source)[event.target]
     first_report = len(hosts.reports()) - 1
     disturbance = DISTURBANCES[event.case.name]
-    _say(f"{event.case}, from {source} to {target}")
+    say(f"{event.case}, from {source} to {target}")
     began = time.time()
     with ExitStack() as stack:
         move = Move(stack, hosts, source, target)
@@ -188,7 +188,7 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
     rings = hosts.rings(move.third.name, began)
     seen = Aftermath(reports, has_stayed, bool(before_repair), leftovers, is_connected, rings)
     pause_s = hosts.longest_pause_s(move.began)
-    _say(f"    after {pause_s:.1f} s, the guest {'has booted' if has_booted else 'goes on'} on {owner}")
+    say(f"    after {pause_s:.1f} s, the guest {'has booted' if has_booted else 'goes on'} on {owner}")
     hosts.check()
     if not seen.is_connected:
         hosts.connect()
@@ -210,12 +210,12 @@ def _strike(repair: ExitStack, move: Move, event: Event) -> tuple[Stage | None, 
         try:
             hit = repair.enter_context(disturbance.strike(move, disturbance.victim(move)))
         except Missed:
-            _say(f"    missed: no such process while {earliest}")
+            say(f"    missed: no such process while {earliest}")
             return None, permitted(Harm.NOTHING, earliest, earliest)
         latest = hit if isinstance(hit, Stage) else move.stage_of_hit()
     is_lasting = event.repair_s > disturbance.lasts_s
     span = latest if latest is earliest else f"{earliest} to {latest}"
-    _say(f"    hit: {span}" + ("" if is_lasting else f", for {event.repair_s:.1f} s"))
+    say(f"    hit: {span}" + ("" if is_lasting else f", for {event.repair_s:.1f} s"))
     allowance = permitted(disturbance.harm, earliest, latest, is_lasting=is_lasting)
     if disturbance.only_isolates:
         allowance = replace(allowance, must_have_left=disturbance.victim(move).nodeid)
