@@ -29,10 +29,12 @@ _REMEMBERED_LENGTH_MAX: Final = 1000
 
 _OMITTED_IF_DEFAULT: Final = (
     "blame",
+    "discarded_runs",
     "disks_to_fence",
     "dormant",
     "drained_live",
     "drained_save",
+    "durations",
     "escapes",
     "fencing",
     "fixed_startup",
@@ -52,6 +54,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "ran_with",
     "stall_timeout_s",
     "unfenced_disk",
+    "unloadable_runs",
     "was_present",
 )
 """Fields that an earlier release lacks, or that would bloat reports.

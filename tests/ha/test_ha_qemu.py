@@ -20,7 +20,7 @@ from totemd.elapsed import ClockSettings
 from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.runner.guests.qemu import jobs, lifecycle, mobility, runs, settings, state
+from totemd.ha.runner.guests.qemu import jobs, lifecycle, mobility, runs, settings, state, unloadable
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.process import QemuError
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
@@ -91,6 +91,8 @@ class Model:
     def ask(self, command, arguments=None):
         if command == "query-jobs":
             return [{"id": ident, "type": "backup", "status": "running"} for ident in self.world.jobs]
+        if command == "query-kvm":
+            return {"enabled": True}
         if command == "job-cancel":
             return self.world.jobs.remove(arguments["id"])
         assert command == "quit"
@@ -123,6 +125,8 @@ class World:
         self.qemu, self.numbers, self.resumed = None, count(), []
         self.boots = self.shutdowns = 0
         self.jobs = []
+        self.discarded = ()
+        self.runtime_directory = directory
         self.request, self.started_since = 1, 0
         self.version, self.rejects, self.token, self.disk_name = (7, 2), False, TOKEN, str(self.disk)
         self.durable_names, self.durable_data, self.backups = {}, {}, {}
@@ -141,7 +145,12 @@ class World:
     def get(self, path, consistent=False):
         if path == f"{DEFINITIONS}/vm":
             data = encode(
-                Definition(Resources(("ha-qemu@vm.service",)), request=self.request, started_since=self.started_since)
+                Definition(
+                    Resources(("ha-qemu@vm.service",)),
+                    request=self.request,
+                    started_since=self.started_since,
+                    discarded_runs=self.discarded,
+                )
             )
             return FileEntry(path, "file", 1, len(data), 0o644, "root", "root", 0, 1, data=data)
         if path != f"{OWNERS}/vm":
@@ -308,7 +317,7 @@ DOUBTS = {
 def test_in_doubt_the_start_fails_until_the_state_is_discarded(world, reason):
     world.save()
     DOUBTS[reason](world)
-    with pytest.raises(OperatorError, match=f"{reason}.*files rm {RUN}"):
+    with pytest.raises(OperatorError, match=f"{reason}.*service start vm --discard-memory"):
         world.start()
     world.files.remove(RUN)
     assert not world.start()
@@ -612,4 +621,20 @@ def test_a_block_job_refuses_a_save_unless_the_guest_must_leave(world, monkeypat
     begin_job()
     world.save()
     assert "block job nightly (backup) was cancelled" in capsys.readouterr().out
+    assert world.start()
+
+
+def test_an_unloadable_state_is_reported_until_it_is_discarded_and_later_states_resume(world):
+    world.save()
+    world.rejects = True
+    with pytest.raises(OperatorError, match="cannot resume here"):
+        world.start()
+    failure = unloadable.read(world.runtime_directory)
+    assert failure.condition.id == "unloadable-state:vm"
+    assert failure.condition.text.count("totemctl") == 1
+    world.discarded = (failure.run.ident,)
+    assert not world.start()
+    assert unloadable.read(world.runtime_directory) is None
+    world.rejects = False
+    world.save()
     assert world.start()

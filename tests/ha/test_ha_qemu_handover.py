@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
 
 import pytest
@@ -261,6 +262,23 @@ COMMITTED, INVITED, COPIED, NAMING, NAMED, ENDING = STEPS = range(1, 7)
 
 def lose_connection(*_, **__):
     raise ConnectionLost("no answer")
+
+
+def test_the_phases_of_the_pause_add_up_to_it(nodes):
+    nodes.migrate()
+    starting_at = time.monotonic()
+    assert nodes.start_on(TARGET)
+    pause_s = runtime.take_pause_s(nodes.directory)
+    durations = runtime.read_durations(nodes.directory, pause_s, starting_at)
+    assert min(durations.preparing_s, durations.switching_s, durations.resuming_s) > 0
+    assert durations.switching_s + durations.releasing_s + durations.resuming_s == pytest.approx(pause_s, abs=0.002)
+
+
+def test_the_memory_in_a_receiver_can_be_discarded(nodes):
+    nodes.migrate()
+    nodes.discarded = (runs.read_run(nodes, "vm").ident,)
+    assert not nodes.start_on(TARGET)
+    assert not nodes.keepers
 
 
 def test_a_block_job_keeps_the_guest_unless_it_must_leave(nodes, monkeypatch):

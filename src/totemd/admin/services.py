@@ -32,6 +32,7 @@ _Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 25
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
 _Live: TypeAlias = Annotated[bool, Field("Move virtual machines live or not at all", in_query=True)]
 _Save: TypeAlias = Annotated[bool, Field("Save and resume virtual machines instead of moving them live", in_query=True)]
+_Discard: TypeAlias = Annotated[bool, Field("Boot virtual machines whose memory does not load", in_query=True)]
 _DryRun: TypeAlias = Annotated[bool, Field("Only say how each service would move", in_query=True)]
 _Event: TypeAlias = Annotated[Literal["failure", "drain"], Field("What happens to the node")]
 Risk: TypeAlias = Literal["unfenced-disk"] | None
@@ -283,10 +284,15 @@ def final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
         yield f"no automatic takeover because {cause}"
 
 
-@operation(_declare("Start", "service start NAME", "POST /services/{name}/start", "the start of service {name}"))
-def start_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
+@operation(_declare("Start", "service start NAME", "POST /services/{name}/start", ""))
+def start_service(
+    session: Session, name: Name, wait_s: Wait = WAIT_S, discard_memory: _Discard = False
+) -> ServiceChange:
     """Start a service, and reset its failure counts."""
-    return _finish(session, session.services.start(name), wait_s, [name])
+    manner = ", without the memory that it could not load" if discard_memory else ""
+    session.announce("service_change", f"requested the start of service {name}{manner}")
+    start = session.services.start_without_memory if discard_memory else session.services.start
+    return _finish(session, start(name), wait_s, [name])
 
 
 @operation(_declare("Stop", "service stop NAME", "POST /services/{name}/stop", "the stop of service {name}", _OUTAGE))

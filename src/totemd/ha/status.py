@@ -17,7 +17,7 @@ from totemd.ha.core.model.observation import (
 )
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
-from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK, UNLOADABLE_STATE
 from totemd.ha.core.placing.dormancy import dormancy_warning
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.layout import Destination, partners_of
@@ -186,6 +186,17 @@ class ServiceStatus:
     timers: tuple[TimerStatus, ...] = ()
     confirmed_payloads: tuple[str, ...] = ()
     """The containers and guests that were seen to start with the units. `definition` has the named ones."""
+
+    @property
+    def unloadable(self) -> NodeCondition | None:
+        """The finding about a guest's memory that has failed to load, once no node is left to try."""
+        found = None
+        for node in self.nodes:
+            failure = next((one for one in node.conditions if one.kind == UNLOADABLE_STATE), None)
+            if not (failure or node.problem):
+                return None
+            found = found or failure
+        return None if self.state == State.RUNNING else found
 
 
 @record

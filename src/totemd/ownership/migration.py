@@ -81,6 +81,23 @@ class Progress:
 
 
 @record
+class Durations:
+    """How long each `Phase` of a live move took. The last three make up the pause. 0 means unknown."""
+
+    preparing_s: float = 0.0
+    copying_s: float = 0.0
+    switching_s: float = 0.0
+    releasing_s: float = 0.0
+    """Until the next owner began its start, so with the claim."""
+    resuming_s: float = 0.0
+
+    def describe(self) -> str:
+        """Return a list of the known times."""
+        times_s = (self.preparing_s, self.copying_s, self.switching_s, self.releasing_s, self.resuming_s)
+        return ", ".join(f"{phase} {time_s:.2f} s" for phase, time_s in zip(Phase, times_s, strict=True) if time_s)
+
+
+@record
 class Migration:
     """A service's current or last move of its guests, as its owner record has it."""
 
@@ -97,6 +114,8 @@ class Migration:
     """Why it has not moved live. This follows "because"."""
     save_may_help: bool = False
     """Whether the copy or the receiver has failed, neither of which a move with `Manner.SAVE` needs."""
+    durations: Durations = Durations()
+    """Of a move that was live."""
 
     @property
     def is_under_way(self) -> bool:
@@ -136,4 +155,6 @@ class Transfer:
     """Whether this host has a receiver for one of the guests, complete or not."""
     pause_s: float = 0.0
     """The longest pause among the guests that the last start has taken from a receiver; 0 if it took none."""
+    durations: Durations = Durations()
+    """Of the move that has ended with that pause."""
     job: JobWait = JobWait.NONE

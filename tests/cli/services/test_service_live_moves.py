@@ -70,3 +70,8 @@ def test_a_block_job_refuses_moves_and_their_dry_runs(site):
     assert planned["method"] == "refused"
     assert "block job b (backup)" in planned["reason"]
     assert site.active("vm") == ["hake"]
+
+
+def test_no_memory_is_discarded_unless_a_node_has_failed_to_load_it(site):
+    add_guest(site)
+    assert "no node has failed to load" in site.ctl("service start vm --discard-memory", 1).err

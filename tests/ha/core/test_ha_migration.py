@@ -14,7 +14,7 @@ from totemd.ha.core.model.reports import NodeReport
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.ports import Purpose
 from totemd.ownership.marks import Mark
-from totemd.ownership.migration import NO_MIGRATION, Ending, JobWait, Manner, Phase, Progress
+from totemd.ownership.migration import NO_MIGRATION, Durations, Ending, JobWait, Manner, Phase, Progress
 from totemd.ownership.rules import FROZEN
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -689,3 +689,26 @@ def test_a_shutdown_after_a_refusal_for_a_job_moves_live_and_cancels_the_job():
     site.reboot(1)
     assert site.source.target == 2
     assert site.source.must_leave
+
+
+def test_only_the_history_and_the_record_have_the_times_of_the_phases():
+    site = copying()
+    durations = Durations(0.0, 3.0, 0.05, 0.12, 0.08)
+    site.guest(3).report(durations=durations)
+    site.source.complete()
+    assert site.run() == [3]
+    assert site.record.migration.durations == durations
+    assert site.nodes[3].notes[-1][1].endswith("copying 3.00 s, switching 0.05 s, releasing 0.12 s, resuming 0.08 s")
+    assert "copying" not in site.record.reason
+
+
+@pytest.mark.parametrize("is_declared_off", [False, True])
+def test_a_failover_during_the_copy_is_not_called_an_administrators_move(is_declared_off):
+    site = copying()
+    site.nodes[1].has_runner = False
+    site.guest(3).report(has_receiver=False)
+    if is_declared_off:
+        released = replace(site.record, owner=replace(site.record.owner, instance=""), reason="n1 was powered off")
+        site.put(f"{OWNERS}/web", encode(released))
+    assert site.run(10.0) == [3]
+    assert site.nodes[3].notes[-1][1].startswith("n1 was ")

@@ -192,7 +192,10 @@ def test_the_counter_goes_on_after_a_move_a_drain_and_a_reboot(site, method):
     for target in (*others(node), node):
         assert ("moved live" if is_live else "is saved, and resumes") in site.move(target)
         assert site.counts_on(target) == (target, boot)
-    assert ("with a pause of" if is_live else "did not move live") in site.shell(node, "totemctl history")
+    assert re.search(
+        "pause of.*preparing.*copying.*switching.*releasing.*resuming" if is_live else "did not move live",
+        site.shell(node, "totemctl history"),
+    )
     site.shell("hake", f"totemctl node drain {node}")
     second, same = site.counts_on(*others(node))
     assert (same, site.has_moved_live(node)) == (boot, is_live)
@@ -483,15 +486,47 @@ def test_a_restored_state_is_not_used_again_after_a_power_off(site):
     site.wait_for_runner(node)
 
 
-def test_a_state_that_qemu_rejects_stays_until_it_is_discarded_as_advised(site):
+@pytest.mark.parametrize("way", ["advice", "files rm"])
+def test_a_state_that_qemu_rejects_stays_until_it_is_discarded_as_advised(site, way):
     node, boot = site.redefine(SAVED)
     state = park(site, node)
     state.write_bytes(state.read_bytes().replace(b"pc-q35-7.2", b"pc-q35-7.1", 1))
     output = site.shell(node, "! totemctl service start vm1", timeout_s=120)
     assert "Machine type received is 'pc-q35-7.1'" in output
     assert site.states() == [state]
-    site.shell(node, re.search("totemctl files rm .*", output)[0])
+
+    def health():
+        return site.shell(node, "totemctl health", check=False)
+
+    site.wait("health names the state", lambda: re.search("CRITICAL.*unloadable-state:vm1", health()), 60)
+    command = re.search("totemctl service start vm1 --[a-z-]+", health())[0]
+    if way == "files rm":
+        command = "totemctl files rm /guests/vm1.run && totemctl service start vm1"
+    site.shell(node, command)
     assert (site.counts_on(*NAMES)[1], site.states()) == (boot + 1, [])
+    site.wait("the finding has gone", lambda: "unloadable-state" not in json.dumps(site.service()))
+
+
+@pytest.mark.parametrize("method", ["live", "saved"])
+def test_a_block_job_holds_up_moves_and_is_cancelled_by_a_shutdown(site, method):
+    node, boot = site.redefine(MONITOR, "" if method == "live" else SAVED)
+    mirror = "drive_mirror -f virtio0 /srv/guests/copy.raw raw"
+    site.monitor(node, mirror)
+    for command in ("service move vm1", "service move vm1 --save", f"node drain {node}"):
+        for option in ("--dry-run", ""):
+            assert "block job virtio0 (mirror)" in site.shell(node, f"! totemctl {command} {option} 2>&1")
+    assert "mirror" in site.monitor(node, "info block-jobs")
+    site.monitor(node, "block_job_cancel virtio0")
+    second, same = site.counts_on(*others(node))
+    assert (same, site.has_moved_live(node)) == (boot, method == "live")
+    site.shell(node, f"totemctl node undrain {node}")
+    site.monitor(second, mirror)
+    with faults.stopped(site.node(second)):
+        third, same = site.counts_on(*others(second))
+        assert (same, site.has_moved_live(second, on=third)) == (boot, method == "live")
+        assert "vm1.raw" in site.monitor(third, "info block")
+    site.wait_for_runner(second)
+    assert "block job virtio0 (mirror) was cancelled" in site.shell(second, f"journalctl -u {UNIT}")
 
 
 @pytest.mark.parametrize("retry", ["move", "new runner"])

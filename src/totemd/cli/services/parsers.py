@@ -59,7 +59,9 @@ Each service has these keys:
                     {source, target, request, pause_s, reason, save_may_help,
                      ending: "" (under way), live, not-live or stayed,
                      progress: {phase, total_mib, remaining_mib, rate_mbit,
-                                throttle_percent}}
+                                throttle_percent},
+                     durations: {preparing_s, copying_s, switching_s,
+                                 releasing_s, resuming_s}}
   nodes             each node's ability to run the service:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
@@ -171,6 +173,11 @@ example:
         "start a stopped or failed service",
         "Start a service, and reset its failure counts on all nodes. A running service is not restarted.",
         "service start web",
+    )
+    start.add_argument(
+        "--discard-memory",
+        action="store_true",
+        help="boot a virtual machine whose memory a node has failed to load, as after a power cut",
     )
     stop = _add_change_command(
         commands,

@@ -34,6 +34,7 @@ from totemd.ha.core.model.warning_kinds import (
     STALLED_DISK,
     STALLED_STANDBY,
     STRAY_COPY,
+    UNLOADABLE_STATE,
     UNOBSERVED,
     UNREACHABLE,
     UNSTARTABLE,
@@ -127,6 +128,8 @@ def _first_awaited(service: ServiceStatus, by_name: Mapping[str, ServiceStatus])
 def _down(service: ServiceStatus, by_name: Mapping[str, ServiceStatus]) -> Finding:
     if (cause := _first_awaited(service, by_name)) is not service:
         return found("services.waiting", service=service.name, needed=cause.name, summary=summary(cause))
+    if condition := service.unloadable:
+        return found("services.unloadable", service=service.name, text=condition.evidence, warning=condition.id)
     allowed = service.definition.allow if service.definition else ()
     involves = (service.nodeid,) if service.nodeid else tuple(allowed or (node.nodeid for node in service.nodes))
     code = "services.stranded" if involves and service.state in (State.WAITING, State.LOST) else "services"
@@ -190,7 +193,8 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
 def _other_warnings(node: NodeFitness) -> str:
     # An outdated disk or a failed trial is the node's problem already.
     known = (*_LACKS, *_PATHS, *_DOUBTS, *_WORK, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED, DORMANT)
-    others = (one for one in _open_warnings(node) if one.kind not in known)
+    # That kind is out of date once the service runs.
+    others = (one for one in _open_warnings(node) if one.kind not in (*known, UNLOADABLE_STATE))
     return "; ".join(one.text for one in others if not (one.harms_clients or one.is_problem))
 
 

@@ -357,6 +357,11 @@ RULES: Final = {
         "remove the cause; if the guest cannot continue, run `{command}`, which loses its memory",
         "totemctl service restart {service}",
     ),
+    "services.unloadable": Rule(
+        "service {service} is down, because no node can resume its guest ({warning}): {text}",
+        "remove the cause, or give up the guest's memory and boot it with `{command}`",
+        "totemctl service start {service} --discard-memory",
+    ),
     "services.condition": Rule(
         "service {service} does not work on {nodes}: {text}",
         "remove the cause; `{command}` shows the details",

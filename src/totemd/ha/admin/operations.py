@@ -70,6 +70,7 @@ START_PIN_S: Final = 30.0
 """Seconds to wait for the end of a pin that only covers a start (OWN-42)."""
 
 _RESTARTS: Final = Feature("restarts", Release(0, 3))
+_DISCARDING: Final = Feature("--discard-memory", Release(0, 6))
 _OWN_MAINTENANCE: Final = Feature("the maintenance of one service", Release(0, 3))
 
 
@@ -254,6 +255,26 @@ class Admin:
                 return {}
             return request(view, name, replace(definition, started=True))
 
+        return self._settle(name, decide)
+
+    def start_without_memory(self, name: str) -> Operation:
+        """Start a service, and boot those of its guests whose memory a node has failed to load."""
+
+        def is_unreported(view: View) -> bool:
+            changeable(view, name)
+            return view.service(name).has_guests and not (view.placement(name).standing.runs or _unloadable(view, name))
+
+        def decide(view: View) -> Writes:
+            definition = changeable(view, name)
+            if refusal := view.version.refusal(_DISCARDING):
+                raise Refused("invalid", f"{refusal}; until then, run `totemctl files rm /guests/GUEST.run` first")
+            if not (discarded := _unloadable(view, name)):
+                text = f"nothing was changed: no node has failed to load the memory of a guest of {name}"
+                raise Refused("invalid", f"{text}; leave out --discard-memory")
+            return request(view, name, replace(definition, started=True, discarded_runs=discarded))
+
+        # A report follows the failed start by a few seconds.
+        self._wait_while(is_unreported, REPORTS_S)
         return self._settle(name, decide)
 
     def restart(self, name: str) -> Operation:
@@ -579,6 +600,15 @@ class Admin:
         """
         version = self._access.write(decide)
         return Operation(bool(version), partial(why_pending, name, version))
+
+
+def _unloadable(view: View, name: str) -> tuple[str, ...]:
+    """Return the runs whose memory a node has failed to load, unless the service has started since."""
+    placement = view.placement(name)
+    if placement.standing.runs:
+        return ()
+    reports = placement.sightings.fitness.values()
+    return tuple(sorted({run for report in reports for run in report.exposure.unloadable_runs}))
 
 
 def _why_not_in_effect(name: str, version: int, until: float, view: View) -> str:

@@ -23,7 +23,17 @@ from totemd.record import replace
 T = TypeVar("T")
 Names = tuple[str, ...]
 
-COMMAND_FIELDS: Final = ("started", "started_since", "maintenance", "request", "target", "manner", "restart", "adopt")
+COMMAND_FIELDS: Final = (
+    "started",
+    "started_since",
+    "maintenance",
+    "request",
+    "target",
+    "manner",
+    "restart",
+    "adopt",
+    "discarded_runs",
+)
 _DEFINITIONS: Final = split(DEFINITIONS)
 
 

@@ -40,7 +40,18 @@ _Acknowledge = Annotated[Risk, Meta(description="Allow an automatic takeover alt
 # The fields of a GET response that are not settings: the cluster's own, and those that other operations change.
 _STATUS: Final = frozenset(field.name for field in fields(ServiceStatus)) - {"definition"}
 _INTERNAL: Final = frozenset(
-    {"revision", "request", "target", "adopt", "restart", "mode", "started_since", "disks_to_fence", "manner"}
+    {
+        "revision",
+        "request",
+        "target",
+        "adopt",
+        "restart",
+        "mode",
+        "started_since",
+        "disks_to_fence",
+        "manner",
+        "discarded_runs",
+    }
 )
 _CHANGED_ELSEWHERE: Final = {
     "started": "use POST start or stop",

@@ -69,6 +69,9 @@ class Arrival:
             )
         elif transfer.pause_s:
             self._result = replace(self.migration, target=self._me.nodeid, ending=Ending.LIVE, pause_s=transfer.pause_s)
+            self._result = replace(self._result, durations=transfer.durations)
+            if phases := transfer.durations.describe():
+                copy.start_details = f"; its phases: {phases}"
         else:
             cause = "a failure left no usable copy of its memory"
             self._result = replace(self.migration, ending=Ending.NOT_LIVE, reason=cause)

@@ -30,6 +30,8 @@ class LocalCopy:
         """The stop that is under way, has failed, or has left the service HALTED."""
         self.placed_reason = ""
         """Why the service is on this node."""
+        self.start_details = ""
+        """What only the history adds to that, for the present start."""
         self.has_started = False
         """Whether this runner has started these units and addresses, and has kept the service since."""
         self.has_come_up = False
@@ -67,7 +69,7 @@ class LocalCopy:
         has_stopped = was_active and self.state in INACTIVE
         has_halted = self.state is State.HALTED and not self.has_refused_move
         if self.state is State.RUNNING and before is not State.PAUSED:
-            self._host.note(self._name, "started", self.placed_reason)
+            self._host.note(self._name, "started", self.placed_reason + self.start_details)
         elif self.state is State.BLOCKED:
             self._host.note(self._name, "blocked", self.workload.detail)
         elif has_stopped or has_halted:
@@ -108,6 +110,7 @@ class LocalCopy:
         self._enter(State.STARTING)
         self.has_started = True
         self.has_come_up = False
+        self.start_details = ""
         self.workload.start(token)
 
     def begin_stop(self, stop: Stop) -> bool:

@@ -281,6 +281,8 @@ class Definition:
     """How long the copy of the memory may take."""
     payloads: tuple[str, ...] = ()
     """The containers and guests that the units start, each as KIND:NAME. A change takes effect without a restart."""
+    discarded_runs: tuple[str, ...] = ()
+    """The runs of its guests whose memory an administrator has given up. No later run has the same id."""
 
     @property
     def named_payloads(self) -> tuple[PayloadName, ...]:

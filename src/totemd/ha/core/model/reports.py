@@ -114,6 +114,8 @@ class Exposure:
     """The ids of conditions with the effect LEAVES that the node has looked for, and is sure not to have."""
     jobs: tuple[JobRun, ...] = ()
     """The last runs that the node knew of when it last had the service."""
+    unloadable_runs: tuple[str, ...] = ()
+    """The latest runs of the service's guests whose memory the node has failed to load."""
 
 
 @record

@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Collection
+from functools import cached_property
 from typing import Final
 
 from totemd.ha.core.model.conditions import Condition, Effect, bar_among, first, gravest, in_force
@@ -15,13 +16,14 @@ from totemd.ha.core.model.observation import (
     present,
     unable,
 )
-from totemd.ha.core.model.warning_kinds import DORMANT, UNGUARDED, UNSTARTABLE
+from totemd.ha.core.model.warning_kinds import DORMANT, EMULATED, UNGUARDED, UNSTARTABLE
 from totemd.ha.core.placing.dormancy import may_be_new
 from totemd.ha.core.placing.refuges import plight_of
 from totemd.ha.core.placing.risks import accepts_second_copy
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
 from totemd.ids import NodeId
+from totemd.record import replace
 from totemd.releases import PREVIOUS
 
 NO_RUNNER: Final = "totemd-services is not running on that node"
@@ -31,6 +33,10 @@ SHUTTING_DOWN: Final = "the node is shutting down"
 TOO_OLD: Final = f"its totemd-services is older than release {PREVIOUS}: upgrade the node"
 _STRAY: Final = "some of its units or addresses are active"
 _FORECASTS: Final = (Effect.LAST_RESORT, Effect.LEAVES)
+
+
+def _emulates(conditions: Collection[Condition]) -> bool:
+    return any(one.kind == EMULATED for one in conditions)
 
 
 class Eligibility:
@@ -97,7 +103,20 @@ class Eligibility:
         fitness = self._sightings.fitness.get(nodeid)
         if fitness is None:
             return ()
-        return in_force(fitness.conditions, self._definition.acknowledged)
+        conditions = in_force(fitness.conditions, self._definition.acknowledged)
+        if _emulates(conditions) and not self._has_node_with_kvm:
+            # Where all are equally slow, failback and planned moves must not shun any of them.
+            return tuple(replace(one, effect=Effect.WARNS) if one.kind == EMULATED else one for one in conditions)
+        return conditions
+
+    @cached_property
+    def _has_node_with_kvm(self) -> bool:
+        """Whether a node runs the service's guests, or has tried them, without finding them emulated."""
+        for nodeid, fitness in self._sightings.fitness.items():
+            is_running = self._standing.runs and nodeid == self._standing.host
+            if (is_running or fitness.exposure.qemu_version) and not _emulates(fitness.conditions):
+                return True
+        return False
 
     def cause(self, nodeid: NodeId) -> Condition | None:
         """Return the condition for which a node is ruled out or a last resort, if it is for one."""

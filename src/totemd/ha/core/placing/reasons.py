@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.ha.core.placing.placement import Placement
 from totemd.ids import NodeId
+from totemd.ownership.migration import Phase
 from totemd.ownership.rules import RESERVED, OwnerRecord
 
 REASON_LENGTH_MAX: Final = 300
@@ -35,16 +36,19 @@ def why_claimed(
     nodeid: NodeId, stored: OwnerRecord | None, placement: Placement, label: Callable[[NodeId], str]
 ) -> str:
     """Say why a node claims a service whose last record is `stored`. `label` gives a node's name."""
-    if placement.target == nodeid:
-        return MOVED
-    choice = _why_chosen(nodeid, placement)
+    is_target = placement.target == nodeid
     if stored is None:
-        return choice
+        return MOVED if is_target else _why_chosen(nodeid, placement)
+    choice = "the service went to the node of an unfinished move" if is_target else _why_chosen(nodeid, placement)
     last_owner = label(stored.owner.nodeid)
     if stored.has_ended(placement.sightings.ended):
         return f"{last_owner} gave the service up while it could not write the shared files, and {choice}"
     if stored.owner.instance:
         return f"{last_owner} was lost, and {choice}"
+    if is_target:
+        # A source that releases the service ends its copy first. This one was fenced, or declared powered off.
+        was_copying = stored.migration.is_under_way and stored.migration.progress.phase is not Phase.RESUMING
+        return f"{stored.reason}, and {choice}" if was_copying else MOVED
     if stored.left_for_shutdown and stored.owner.nodeid == nodeid:
         return "the service returned to the node that had it before the shutdown"
     if stored.reason and stored.request == placement.definition.request:

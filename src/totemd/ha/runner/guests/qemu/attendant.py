@@ -25,6 +25,7 @@ from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
     diskless,
+    emulation,
     jobs,
     mobility,
     orders,
@@ -37,6 +38,7 @@ from totemd.ha.runner.guests.qemu import (
     settings,
     sharing,
     trial,
+    unloadable,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.lifecycle import Guest
@@ -110,6 +112,7 @@ class Attendant(ServiceSource):
         self.transfer = Transfer()
         self._copy = trio.CancelScope()
         self._must_leave = False
+        self._starting_at = 0.0
 
     def follow(self, scope: Scope) -> None:
         """Take the service's current scope."""
@@ -136,7 +139,7 @@ class Attendant(ServiceSource):
 
     async def examine(self, service: Watched) -> tuple[Condition, ...]:
         conditions = await self.look()
-        service.exposed.update(qemu_version=self.qemu_version)
+        service.exposed.update(qemu_version=self.qemu_version, unloadable_runs=self._unloadable_runs())
         return conditions
 
     def _has_receiver(self) -> bool:
@@ -151,6 +154,7 @@ class Attendant(ServiceSource):
         """Watch or try the guests. With `afresh`, do not rely on earlier trials."""
         self._report(replace(self.transfer, has_receiver=self._has_receiver()))
         for guest in self._attended():
+            await guest.recall_failure()
             # During a stop, a trial could keep the service's mount busy.
             if self._is_stopped() or guest.directory.exists():
                 await guest.examine(self._provided, afresh=afresh)
@@ -163,7 +167,11 @@ class Attendant(ServiceSource):
         return [guest for guest in self.units.values() if is_allowed or guest.directory.exists()]
 
     def _conditions(self) -> tuple[Condition, ...]:
-        return tuple(condition for guest in self._attended() for condition in guest.result.conditions)
+        failures = (guest.failure.condition for guest in self._attended() if guest.failure)
+        return (*failures, *(condition for guest in self._attended() for condition in guest.result.conditions))
+
+    def _unloadable_runs(self) -> tuple[str, ...]:
+        return tuple(guest.failure.run.ident for guest in self._attended() if guest.failure)
 
     @property
     def qemu_version(self) -> tuple[int, ...]:
@@ -284,13 +292,15 @@ class Attendant(ServiceSource):
             self.restart()
 
     def note_starting(self) -> None:
+        self._starting_at = time.monotonic()
         self.transfer = replace(self.transfer, pause_s=0.0)
 
     def note_started(self) -> None:
         """Learn whether the units' start has resumed a guest from a receiver."""
         for guest in self.units.values():
             if pause_s := runtime.take_pause_s(guest.directory):
-                self.transfer = replace(self.transfer, pause_s=pause_s)
+                durations = runtime.read_durations(guest.directory, pause_s, self._starting_at)
+                self.transfer = replace(self.transfer, pause_s=pause_s, durations=durations)
 
 
 async def answer(attendant: Attendant | None, order: Order) -> Reply:
@@ -322,6 +332,7 @@ class _Guest:
         self.name, self.directory = name, runtime.DIRECTORIES / name
         self.result = self._verdict = _Result()
         self.has_job = False
+        self.failure: unloadable.Failure | None = None
         self._circumstances: object = None
         self._expires_at = 0.0
         self._note: runs.Note | None = None
@@ -384,6 +395,14 @@ class _Guest:
             why_not_live = why_not_live or diskless.obstacle(guest.started.settings, provided, diskless.describe(qemu))
             return Obstacles(why_not_live, mobility.why_not_saved(self.name, guest), jobs.obstacle(guest.jobs))
 
+    async def recall_failure(self) -> None:
+        """Update `failure`."""
+        if not os.access(unloadable.path(self.directory), os.F_OK):
+            self.failure = None
+            return
+        with suppress(OSError, MemoryError, OperatorError, TotemdClientError):
+            self.failure = await in_thread(unloadable.read, self.directory, abandon_on_cancel=True)
+
     async def examine(self, provided: trial.Provided, *, afresh: bool) -> None:
         # Another operation, a busy QEMU, a shortage or a restart of the store leaves the last result standing.
         with suppress(OSError, MemoryError, OperatorError):
@@ -415,7 +434,9 @@ class _Guest:
                 if self.directory.exists() or self.has_receiver:
                     return self.result
                 try:
-                    self._verdict, holds_s = _Result((), trial.run(self.directory, wanted, provided)), PASSED_TRIAL_S
+                    version = trial.run(self.directory, wanted, provided)
+                    self._verdict = _Result(tuple(emulation.of_standby(self.name, wanted.command)), version)
+                    holds_s = PASSED_TRIAL_S
                 except (OperatorError, OSError) as error:
                     if lacking(error):
                         raise
@@ -432,6 +453,7 @@ class _Guest:
             self.has_job = bool(guest.jobs)
             started = guest.started
             conditions = (*self._diversion(guest.note), *self._pause(qemu, started))
+            conditions += tuple(emulation.of_running(self.name, started.settings.command, has_kvm=guest.has_kvm))
             # Without a saved state, any QEMU will do.
             return _Result(conditions, qemu.version() if started.settings.state_directory else ())
 

@@ -37,6 +37,7 @@ from totemd.ha.runner.guests.qemu.sending import Handover
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.host.service_manager import notify_service_manager
+from totemd.ownership.migration import Durations
 from totemd.record import record, replace
 
 MESSAGE_BYTES_MAX: Final = 1 << 17
@@ -68,6 +69,8 @@ class Arrival:
     parent_pid: int
     """The first keeper."""
     paused_at: float
+    durations: Durations = Durations()
+    """Of the phases up to the confirmation."""
 
 
 def read_arrival(name: str) -> Arrival | None:
@@ -210,6 +213,10 @@ class Keeper:
                 raise OperatorError("its QEMU has not got all memory")
         pids = tuple(receiver_unit.processes(self._name) - {os.getpid()})
         arrival = Arrival(self._opening, self._assignment.settings, self._plan, pids, os.getpid(), order.paused_at)
+        # Memory that another receiver has passed on has had more phases than there are names for.
+        if self._opening.token:
+            switching_s = time.monotonic() - order.paused_at
+            arrival = replace(arrival, durations=replace(order.durations, switching_s=switching_s))
         update(self._directory / "arrival", encode(arrival).decode())
         self._arrival = arrival
         # The sender relies on this receiver from now on, however long it takes to name it.

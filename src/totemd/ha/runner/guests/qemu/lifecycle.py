@@ -6,8 +6,9 @@ when a new QEMU is ready to execute the guest.
 
 import os
 import signal
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import ExitStack, closing, suppress
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -35,6 +36,7 @@ from totemd.ha.runner.guests.qemu import (
     sharing,
     state,
     transfer,
+    unloadable,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.jobs import Busy
@@ -155,6 +157,14 @@ def _log(text: str) -> None:
     print(printable(text), flush=True)
 
 
+class _Failed(Exception):
+    """QEMU has not started. With `has_state`, the guest's memory is kept for the next start."""
+
+    def __init__(self, cause: Exception, *, has_state: bool) -> None:
+        super().__init__(str(cause))
+        self.has_state = has_state
+
+
 class Guest:
     """The guest `name` of a service on this host, with the runtime directory of its unit."""
 
@@ -183,9 +193,11 @@ class Guest:
         wanted.check_host()
         note, service = runs.latest(self._files, self._name, self._service, token)
         memory: Memory | None = None
-        with ExitStack() as loans, ExitStack() as undo:
+        with self._explained(), ExitStack() as loans, ExitStack() as undo:
             try:
                 try:
+                    if note.run.ident in service.discarded_runs:
+                        raise Obsolete("an administrator has discarded its memory")
                     memory = self._find_memory(wanted, note, token, loans)
                     clocks = self._read_clocks() if memory.header.clocks else ()
                     state.check(memory.header, memory.settings, service, clocks)
@@ -203,7 +215,7 @@ class Guest:
                     state.check_process(memory.header, qemu)
                     memory.load(qemu)
             except (Unusable, OSError) as error:
-                raise self._failure(error, has_state=memory is not None or isinstance(error, Unusable)) from None
+                raise _Failed(error, has_state=memory is not None or isinstance(error, Unusable)) from None
             run = runs.begin(self._files, self._name, self._service, token, note.run)
             started = Started(run, wanted, service.request, opened, devices)
             if memory:
@@ -260,13 +272,18 @@ class Guest:
     def _how_to_discard(self) -> str:
         return f"totemctl files rm {definition.path_of('run', self._name)} && totemctl service start {self._service}"
 
-    def _failure(self, error: Exception, *, has_state: bool) -> OperatorError:
-        if not has_state:
-            return OperatorError(f"{error}; see its messages above, and check {definition.path_of(KIND, self._name)}")
-        return OperatorError(
-            f"{self._name} cannot resume here: {error}. "
-            f"If no node can, discard its memory and boot it: {self._how_to_discard()}"
-        )
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        """Add the remedy to a start's failure, once its QEMU has let go of the images."""
+        try:
+            yield
+        except _Failed as failure:
+            if not failure.has_state:
+                path = definition.path_of(KIND, self._name)
+                raise OperatorError(f"{failure}; see its messages above, and check {path}") from None
+            unloadable.note(self._files, self._directory, self._name, self._service, str(failure))
+            remedy = unloadable.remedy(self._service)
+            raise OperatorError(f"{self._name} cannot resume here: {failure}; {remedy}") from None
 
     def _record(self, qemu: Qemu, started: Started) -> None:
         (self._directory / "started").write_bytes(encode(started))
@@ -282,7 +299,7 @@ class Guest:
             # QEMU takes write access to the disks only now. If it is refused, the state becomes that of this run.
             if not qemu.may_have_run:
                 memory.keep(qemu)
-            raise self._failure(error, has_state=not qemu.may_have_run) from None
+            raise _Failed(error, has_state=not qemu.may_have_run) from None
         with suppress(QemuError):
             qemu.announce()
         origin = memory.finish()
@@ -319,6 +336,7 @@ class Guest:
 
         With `must_leave`, cancel its block jobs. Raises Busy, Immovable, OperatorError, OSError or TotemdClientError.
         """
+        began_at = time.monotonic()
         if not sending.recover(self._files, self._name, self._directory, qemu):
             raise OperatorError("its previous migration cannot be taken back yet")
         if must_leave:
@@ -348,7 +366,7 @@ class Guest:
         _, version = runs.read_note(self._files, self._name)
         if not runs.is_latest(self._files, self._name, started.run):
             raise Immovable(f"{definition.path_of('run', self._name)} has changed since its start")
-        handover = sending.Handover(self._files, self._ask, self._service, self._name, target)
+        handover = sending.Handover(self._files, self._ask, self._service, self._name, target, began_at)
         runtime.commit(self._directory, Commitment.COPYING)
         handover.invite(Note(started.run), version)
         paused_at = handover.copy(qemu, qemu.version(), digest, token, lambda copied: report(_progress(copied)))

@@ -11,6 +11,7 @@ from totemd.errors import OperatorError
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ids import NodeId
+from totemd.ownership.migration import Durations
 from totemd.record import record
 from totemd.services.questions.topics import RECEIVER, Failure
 
@@ -63,6 +64,9 @@ class Order:
     drives: tuple[Drive, ...] = ()
     written: tuple[str, ...] = ()
     """For LOOK, those images of the `drives` that the guest can write."""
+
+    durations: Durations = Durations()
+    """For CONFIRM, those of the phases before the pause."""
 
     def validate(self) -> None:
         """Raise OperatorError if the guest's name is not allowed."""

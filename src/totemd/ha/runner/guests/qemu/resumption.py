@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from totemd.client._files import Files
-from totemd.documents import decode
+from totemd.documents import decode, encode
 from totemd.ha.core.guests.handover import Start, Whereabouts, choose_start
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import attachment, receiver_unit, runs, runtime
@@ -183,6 +183,8 @@ class InReceiver:
         pause_s = self._pause_s()
         with suppress(OSError):
             (self._directory / "pause").write_text(f"{pause_s}\n")
+            timing = runtime.Timing(self._arrival.durations, self._arrival.paused_at)
+            (self._directory / "timing").write_bytes(encode(timing))
         # systemd supervises only its own children, which QEMU becomes when the keeper has exited.
         parent = self._arrival.parent_pid
         with suppress(OSError):

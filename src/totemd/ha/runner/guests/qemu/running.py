@@ -26,6 +26,7 @@ class Running:
     written: tuple[str, ...]
     """The paths or URLs of the images that it can write."""
     jobs: tuple[Job, ...]
+    has_kvm: bool
 
     @property
     def note(self) -> Note:
@@ -42,4 +43,5 @@ def describe(qemu: Qemu, directory: Path) -> Running:
         devices=qemu.devices(),
         written=tuple(qemu.writable_disks()),
         jobs=jobs.read(qemu),
+        has_kvm=qemu.ask("query-kvm")["enabled"],
     )

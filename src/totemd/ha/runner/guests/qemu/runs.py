@@ -113,9 +113,14 @@ def revoke(files: Files, name: str, note: Note) -> bool:
         return False
 
 
+def read_run(files: Files, name: str) -> Run:
+    """Return the latest run. Raises TotemdClientError."""
+    return _read_run(files, definition.path_of("run", name))
+
+
 def is_latest(files: Files, name: str, run: Run) -> bool:
     """Raises TotemdClientError."""
-    return _read_run(files, definition.path_of("run", name)) == run
+    return read_run(files, name) == run
 
 
 def has_service(files: Files, service: str) -> bool:

@@ -8,13 +8,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from totemd.documents import decode
+from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.guests.handover import Commitment
 from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.runs import Run
 from totemd.ha.runner.guests.qemu.settings import Settings
-from totemd.ownership.migration import Progress
+from totemd.ownership.migration import Durations, Progress
 from totemd.record import record
 
 DIRECTORIES: Final = Path("/run/ha-qemu")
@@ -49,6 +49,14 @@ class Report:
     """Why the guest stays."""
     is_impossible: bool = False
     has_job: bool = False
+
+
+@record
+class Timing:
+    """What a start from a receiver leaves for the history. `paused_at` is by time.monotonic()."""
+
+    durations: Durations
+    paused_at: float
 
 
 def receiver_directory(name: str) -> Path:
@@ -91,6 +99,21 @@ def take_pause_s(directory: Path) -> float:
     except (OSError, ValueError):
         return 0.0
     return pause_s
+
+
+def read_durations(directory: Path, pause_s: float, starting_at: float) -> Durations:
+    """Return the times of the move that has ended with this pause. The runner began the start at `starting_at`."""
+    try:
+        timing = decode(Timing, (directory / "timing").read_bytes())
+    except (OSError, InvalidDocument):
+        return Durations()
+    known = timing.durations
+    releasing_s = starting_at - timing.paused_at - known.switching_s
+    resuming_s = timing.paused_at + pause_s - starting_at
+    if min(known.switching_s, releasing_s, resuming_s) <= 0:
+        return Durations()
+    times_s = (known.preparing_s, known.copying_s, known.switching_s, releasing_s, resuming_s)
+    return Durations(*(round(time_s, 3) for time_s in times_s))
 
 
 def read_started(directory: Path) -> Started:

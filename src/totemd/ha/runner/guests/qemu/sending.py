@@ -20,13 +20,16 @@ from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeySha
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Holder, Note
 from totemd.ids import NodeId
+from totemd.ownership.migration import Durations
 from totemd.record import replace
 
 
 class Handover:
     """One attempt. Call its methods in order; they raise OperatorError, OSError or TotemdClientError."""
 
-    def __init__(self, files: Files, ask: Ask, service: str, guest: str, target: NodeId) -> None:
+    def __init__(
+        self, files: Files, ask: Ask, service: str, guest: str, target: NodeId, began_at: float | None = None
+    ) -> None:
         self._files = files
         self._ask = ask
         self._target = target
@@ -34,6 +37,8 @@ class Handover:
         self._version = 0
         """That of the note with the invitation."""
         self._clock_offset_s = 0.0
+        self._began_at = time.monotonic() if began_at is None else began_at
+        self._durations = Durations()
 
     def invite(self, note: Note, version: int) -> None:
         """Replace this version of the note."""
@@ -65,11 +70,17 @@ class Handover:
             place = f"TCP port {offer.port} of {offer.address}"
             raise Immovable(f"{place} cannot be reached ({error}); check the target's firewall") from None
         limits = transfer.Limits(service.migration_timeout_s, service.migration_bandwidth_mbit * 1_000_000 // 8)
-        return transfer.send(qemu, stream, key, limits, report).paused_at
+        prepared_at = time.monotonic()
+        paused_at = transfer.send(qemu, stream, key, limits, report).paused_at
+        self._durations = Durations(prepared_at - self._began_at, max(0.0, paused_at - prepared_at))
+        return paused_at
 
     def confirm(self, paused_at: float, timeout_s: float = CONFIRM_S) -> None:
         """Make sure that the receiver has loaded the memory, and that the target's runner is there to use it."""
-        self._require(replace(self._order, step=Step.CONFIRM, paused_at=paused_at + self._clock_offset_s), timeout_s)
+        paused_at += self._clock_offset_s
+        self._require(
+            replace(self._order, step=Step.CONFIRM, paused_at=paused_at, durations=self._durations), timeout_s
+        )
 
     def name(self, note: Note) -> None:
         """Make the receiver's memory the state of the note's run."""

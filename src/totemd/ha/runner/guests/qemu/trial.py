@@ -59,7 +59,9 @@ def run(directory: Path, wanted: Settings, provided: Provided) -> tuple[int, ...
     scratch.mkdir(0o700)
     try:
         is_opaque = provided.has_helpers or any(map(wanted.names, ("-readconfig", *provided.addresses)))
-        rewriter = Rewriter(scratch, ("/",) if is_opaque else (f"{directory}/", *provided.mounts))
+        # /var/run is a link to /run.
+        absent = (f"{directory}/", f"/var{directory}/", *provided.mounts)
+        rewriter = Rewriter(scratch, ("/",) if is_opaque else absent)
         command = [wanted.command[0], *rewriter.arguments(wanted.command[1:])]
         return (None if is_opaque else build_machine(scratch, command, provided.mounts)) or _parse_options(command)
     finally:

@@ -1,0 +1,39 @@
+"""What a trial with Debian's QEMU finds about its host."""
+
+import shlex
+
+import pytest
+from test_ha_qemu_live import MACHINE, program  # noqa: F401
+
+from totemd.ha.core.model.conditions import Effect
+from totemd.ha.runner.guests.qemu import emulation, trial
+from totemd.ha.runner.guests.qemu.settings import Settings
+
+
+@pytest.mark.parametrize(
+    ("command", "is_found"),
+    [
+        ("qemu -accel kvm -accel tcg", True),
+        ("qemu -accel accel=kvm,kernel-irqchip=on -accel tcg,thread=multi", True),
+        ("qemu -M q35,accel=kvm:tcg", True),
+        ("/usr/bin/kvm", True),
+        ("kvm -accel tcg", False),
+        ("qemu -accel tcg -accel kvm", False),
+        ("qemu -enable-kvm", False),
+        ("qemu", False),
+    ],
+)
+def test_only_a_fall_back_from_kvm_is_reported(tmp_path, monkeypatch, command, is_found):
+    monkeypatch.setattr(emulation, "DEVICE", str(tmp_path / "kvm"))
+    words = command.split()
+    assert [one.effect for one in emulation.of_standby("vm", words)] == [Effect.LAST_RESORT] * is_found
+    assert [one.id for one in emulation.of_running("vm", words, has_kvm=False)] == ["emulated:vm"] * is_found
+    (tmp_path / "kvm").touch()
+    assert not [*emulation.of_standby("vm", words), *emulation.of_running("vm", words, has_kvm=True)]
+
+
+@pytest.mark.root
+def test_a_socket_in_the_runtime_directory_may_be_spelled_with_var(program, tmp_path_factory):  # noqa: F811
+    directory = tmp_path_factory.mktemp("run") / "vm"
+    command = f"{program} {MACHINE} -monitor unix:/var{directory}/monitor,server=on,wait=off"
+    assert trial.run(directory, Settings(tuple(shlex.split(command))), trial.Provided())
