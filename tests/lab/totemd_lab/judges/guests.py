@@ -124,6 +124,8 @@ class Forecast:
 
     fate: Fate | None
     target: str
+    is_binding: bool = True
+    """False if a drain or a shutdown has followed instead of that move."""
 
 
 @dataclass(frozen=True)
@@ -138,7 +140,7 @@ class Departure:
     has_succeeded: bool = True
     """Whether the command has exited with 0."""
     forecast: Forecast | None = None
-    """None if no dry run applies."""
+    """None if the guest was changed during the move."""
     findings_before: Collection[str] = ()
     """The kinds of the guest's warnings, if they have made health fail."""
     findings_after: Collection[str] = ()
@@ -177,7 +179,10 @@ def check_departure(seen: Departure) -> None:
         raise Violation("cold boot", "health had not announced it")
     if fate is Fate.DOWN and EXPLAIN_OUTAGE.isdisjoint(seen.findings_after):
         raise Violation("not running", "the guest is down, and no finding says why")
-    if seen.forecast:
+    # The finding not-live also announces a save, and only its text tells the two apart.
+    if fate is Fate.COLD and seen.forecast and seen.forecast.fate in (Fate.LIVE, Fate.SAVED):
+        raise Violation("wrong dry run", f"it said {seen.forecast.fate}, but the guest has booted")
+    if seen.forecast and seen.forecast.is_binding:
         _check_forecast(seen.forecast, seen)
 
 

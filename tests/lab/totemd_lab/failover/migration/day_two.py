@@ -236,11 +236,8 @@ class _Trip:
         before = self._source_copy()
         words = f"service move vm1 {target}" + (" --save" if occasion is Occasion.SAVE else "")
         is_move = occasion in (Occasion.MOVE, Occasion.SAVE)
-        forecast = self._dry_run(words)
-        if forecast.fate is Fate.COLD or (not is_move and forecast.fate is not Fate.LIVE):
-            self.await_finding(ANNOUNCE_BOOT)
-        else:
-            self.await_finding(ANNOUNCE_BOOT, 0)
+        forecast = replace(self._dry_run(words), is_binding=is_move)
+        self.await_finding(ANNOUNCE_BOOT, _NOTICE_S if forecast.fate is Fate.COLD else 0)
         has_succeeded = True
         if is_move:
             has_succeeded = self._type(words)
@@ -252,7 +249,7 @@ class _Trip:
             wait_until(hosts.runs_on, _NOTICE_S, 0.2)
             hosts.cold_start()
             hosts.wait_for_runner(source)
-        seen = replace(self._observe(before), has_succeeded=has_succeeded, forecast=forecast if is_move else None)
+        seen = replace(self._observe(before), has_succeeded=has_succeeded, forecast=forecast)
         say(f"    {occasion} from {source}: the dry run says {forecast.fate}, health {sorted(self._findings)}")
         self._tally.dry_runs += is_move
         self._judge(seen)
