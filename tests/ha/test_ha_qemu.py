@@ -22,6 +22,7 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.runner.guests.qemu import jobs, lifecycle, mobility, runs, settings, state, unloadable
 from totemd.ha.runner.guests.qemu.drives import Drive
+from totemd.ha.runner.guests.qemu.open_files import Images
 from totemd.ha.runner.guests.qemu.process import QemuError
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
 from totemd.services.questions.clocks import decode_readings, encode_reading
@@ -39,6 +40,7 @@ class Model:
     """A QEMU process. Its guest writes a new number to its disk and memory whenever it continues."""
 
     pid = 1
+    directory = property(lambda self: self.world.disk.parent)
 
     def __init__(self, world, incoming):
         self.world, self.memory, self.state = world, None, "inmigrate" if incoming else "prelaunch"
@@ -61,6 +63,15 @@ class Model:
 
     def drives(self):
         return (Drive("disk", (*self.overlays, str(self.world.top), *self.world.backing), is_disk=True),)
+
+    def images(self):
+        return Images(self.pid, "", ())
+
+    def lend(self, descriptors):
+        assert not descriptors
+
+    def end_loan(self):
+        assert self.state == "running"
 
     def devices(self):
         return (self.plugged,)

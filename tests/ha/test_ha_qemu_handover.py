@@ -212,7 +212,7 @@ class Nodes(World):
             return Reply(self.answers[order.step], "a fault")
         if order.step is Step.LOOK:
             self.qemu.unpause()
-            return Reply(marks=sharing.look(replace(order, **self.elsewhere)))
+            return Reply(marks=sharing.look(replace(order, **self.elsewhere), Provided()))
         asker = self.here.nodeid
         self.here.nodeid = nodeid
         try:

@@ -362,6 +362,11 @@ RULES: Final = {
         "remove the cause, or give up the guest's memory and boot it with `{command}`",
         "totemctl service start {service} --discard-memory",
     ),
+    "services.replaced_image": Rule(
+        "service {service} may lose data on {nodes}: {text}",
+        "do not stop or restart it until you have that file, or can do without it; `{command}` shows the details",
+        "totemctl service status {service}",
+    ),
     "services.condition": Rule(
         "service {service} does not work on {nodes}: {text}",
         "remove the cause; `{command}` shows the details",

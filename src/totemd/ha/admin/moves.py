@@ -26,7 +26,7 @@ class MoveMethod(StrEnum):
     RESTART = "restart"
     UNKNOWN = "unknown"
     REFUSED = "refused"
-    """The guest stays until its block job has ended."""
+    """The guest stays until its block job has ended, or its images are put right."""
 
 
 _NO_ANSWER: Final = Assessment(problem="it has not answered")
@@ -77,10 +77,17 @@ def _method(
     source = answers.get(placement.standing.owner, _NO_ANSWER)
     if source.why_not_now:
         return MoveMethod.REFUSED, source.why_not_now
+    barrier = next((one for one in source.barriers if one.nodeid == destination.nodeid), None)
+    if source.why_it_stays:
+        return MoveMethod.REFUSED, source.why_it_stays
+    if barrier and barrier.keeps_guest:
+        return MoveMethod.REFUSED, barrier.cause
     if manner is Manner.SAVE:
         return _method_without_copy(view, name, source)
     target = answers.get(destination.nodeid, Assessment())
     obstacle = source.why_not_live or why_not_live(placement, destination, view.label)
+    if barrier and not obstacle:
+        obstacle = barrier.cause
     if target.why_not_live and not obstacle:
         obstacle = f"{view.label(destination.nodeid)} cannot receive it: {target.why_not_live}"
     if obstacle and source.why_not_saved:
@@ -117,17 +124,23 @@ def save_advice(view: View, name: str, target: NodeId = 0) -> str:
     return f"; {commands} saves and resumes it instead, or reboots it if it cannot be saved"
 
 
-def check_now(plan: Iterable[PlannedMove]) -> None:
+def awaits_job(answers: Mapping[NodeId, Assessment]) -> bool:
+    """Return whether the nodes' answers about a service show a block job."""
+    return any(answer.why_not_now for answer in answers.values())
+
+
+def check_now(plan: Iterable[PlannedMove], answers: Mapping[NodeId, Assessment]) -> None:
     """Raise Refused if a guest is known to refuse its move."""
     for move in plan:
         if move.method is MoveMethod.REFUSED:
-            raise Refused("invalid", f"nothing was changed: {move.text}; wait for the job's end, or cancel it")
+            advice = "wait for the job's end, or cancel it" if awaits_job(answers) else "the guest keeps running"
+            raise Refused("invalid", f"nothing was changed: {move.text}; {advice}")
 
 
 def check_live(plan: Iterable[PlannedMove]) -> None:
     """Raise Refused if a guest is known not to move live. The owner refuses in the other cases."""
     for move in plan:
-        if move.method in (MoveMethod.SAVED, MoveMethod.SHUTDOWN):
+        if move.method in (MoveMethod.SAVED, MoveMethod.SHUTDOWN, MoveMethod.REFUSED):
             raise Refused("invalid", f"nothing was changed: {move.name} cannot move live, because {move.reason}")
 
 

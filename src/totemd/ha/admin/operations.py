@@ -381,7 +381,7 @@ class Admin:
                 plan.append(moves.forecast(view, name, destination, answers, manner))
                 if destination.fits is False:
                     warnings.append(f"{view.label(target)} has too little memory for {name} and its other services")
-            moves.check_now(plan)
+            moves.check_now(plan, answers)
             if manner is Manner.LIVE:
                 moves.check_live(plan)
             return request(view, name, definition, target, manner=manner)
@@ -528,7 +528,7 @@ class Admin:
         warnings += tuple(
             f"{move.name} leaves by itself once its block job has ended"
             for move in plan
-            if move.method is moves.MoveMethod.REFUSED
+            if moves.awaits_job(answers.get(move.name, {}))
         )
         return Operation(changed, pending, plan=tuple(plan), source=nodeid, forecast=forecast, warnings=warnings)
 

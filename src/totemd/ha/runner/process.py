@@ -384,7 +384,12 @@ class RunnerProcess:
             units = replace(units, warnings=units.warnings + warnings, qemu_version=guests.qemu_version)
             found = await guests.obstacles(name)
             units = replace(
-                units, why_not_live=found.why_not_live, why_not_saved=found.why_not_saved, why_not_now=found.why_not_now
+                units,
+                why_not_live=found.why_not_live,
+                why_not_saved=found.why_not_saved,
+                why_not_now=found.why_not_now,
+                why_it_stays=found.why_it_stays,
+                barriers=found.barriers,
             )
         check_failure = ""
         if definition.followed_url and (not definition.allow or self._me.nodeid in definition.allow):

@@ -73,6 +73,16 @@ class LogAnswer:
 
 
 @record
+class Barrier:
+    """Why a guest's memory cannot go to one node. `cause` follows "because"."""
+
+    nodeid: NodeId
+    cause: str
+    keeps_guest: bool = False
+    """Whether the move is refused. Otherwise it is only not live."""
+
+
+@record
 class Assessment:
     """What a proposed definition would do on one node."""
 
@@ -102,6 +112,9 @@ class Assessment:
     """Why the guests that run here cannot move live, or else why this node cannot receive them. Follows "because"."""
     why_not_saved: str = ""
     """Why the guests that run here cannot be saved. Follows "because"."""
+    why_it_stays: str = ""
+    """Why a planned move of the guests that run here is refused. Follows "because"."""
+    barriers: tuple[Barrier, ...] = ()
     why_not_now: str = ""
     """The block jobs for which those guests refuse any move. Follows "because"."""
     mounted_disks: tuple[str, ...] = ()

@@ -36,6 +36,8 @@ UNLOADABLE_STATE: Final = "unloadable-state"
 """The kind of warning about a node that has failed to load the memory of a guest that is still down."""
 EMULATED: Final = "emulated"
 """The kind of warning about a guest that asks for KVM, and runs or would run without it."""
+REPLACED_IMAGE: Final = "replaced-image"
+"""A path no longer leads to the file that a guest has open."""
 # The kinds of warning about a replicated disk: it is not redundant, must not be used, or its writes wait.
 REPLICATION: Final = "replication"
 OUTDATED_DISK: Final = "outdated-disk"

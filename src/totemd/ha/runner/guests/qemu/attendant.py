@@ -17,6 +17,7 @@ from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition
+from totemd.ha.core.model.inquiries import Barrier
 from totemd.ha.core.model.observation import Observation
 from totemd.ha.core.model.warning_kinds import DIVERTED, PAUSED_GUEST, UNSTARTABLE
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
@@ -24,6 +25,7 @@ from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
+    custody,
     diskless,
     emulation,
     jobs,
@@ -31,6 +33,7 @@ from totemd.ha.runner.guests.qemu import (
     orders,
     receiver_unit,
     reception,
+    replacement,
     running,
     runs,
     runtime,
@@ -87,6 +90,8 @@ class Obstacles:
     why_not_live: str = ""
     why_not_saved: str = ""
     why_not_now: str = ""
+    why_it_stays: str = ""
+    barriers: tuple[Barrier, ...] = ()
 
 
 class Attendant(ServiceSource):
@@ -168,7 +173,7 @@ class Attendant(ServiceSource):
 
     def _conditions(self) -> tuple[Condition, ...]:
         failures = (guest.failure.condition for guest in self._attended() if guest.failure)
-        return (*failures, *(condition for guest in self._attended() for condition in guest.result.conditions))
+        return (*failures, *(condition for guest in self._attended() for condition in guest.conditions))
 
     def _unloadable_runs(self) -> tuple[str, ...]:
         return tuple(guest.failure.run.ident for guest in self._attended() if guest.failure)
@@ -209,6 +214,8 @@ class Attendant(ServiceSource):
                 found.why_not_live or more.why_not_live,
                 found.why_not_saved or more.why_not_saved,
                 found.why_not_now or more.why_not_now,
+                found.why_it_stays or more.why_it_stays,
+                found.barriers + more.barriers,
             )
         return found
 
@@ -281,7 +288,7 @@ class Attendant(ServiceSource):
         if receiver_unit.of_guest(order.guest) not in self.units:
             raise Immovable(f"{order.guest} is not part of the service there")
         if order.step is Step.LOOK:
-            return Reply(marks=await in_thread(sharing.look, order, self._provided.mounts, abandon_on_cancel=True))
+            return Reply(marks=await in_thread(sharing.look, order, self._provided, abandon_on_cancel=True))
         try:
             # A trial may have the guest's ports.
             async with _TRIALS:
@@ -337,6 +344,12 @@ class _Guest:
         self._expires_at = 0.0
         self._note: runs.Note | None = None
         self._thread = trio.CapacityLimiter(1)
+        self._replacements: tuple[Condition, ...] = ()
+        self._files_thread = trio.CapacityLimiter(1)
+
+    @property
+    def conditions(self) -> tuple[Condition, ...]:
+        return self._replacements + self.result.conditions
 
     @property
     def has_receiver(self) -> bool:
@@ -391,9 +404,16 @@ class _Guest:
             return Obstacles()
         with self._connected(patience_s=_MONITOR_S) as qemu, files_at(None, "guest", _ANSWER_S) as files:
             guest = running.describe(qemu, self.directory)
-            why_not_live = Guest(self.name, self.directory, files, name).why_not_live(qemu, guest, _other_members())
+            mover = Guest(self.name, self.directory, files, name)
+            why_not_live = mover.why_not_live(qemu, guest)
             why_not_live = why_not_live or diskless.obstacle(guest.started.settings, provided, diskless.describe(qemu))
-            return Obstacles(why_not_live, mobility.why_not_saved(self.name, guest), jobs.obstacle(guest.jobs))
+            found = Obstacles(why_not_live, mobility.why_not_saved(self.name, guest), jobs.obstacle(guest.jobs))
+        if cause := mobility.why_it_stays(guest):
+            # Release 0.5.0 reads only the first two.
+            return Obstacles(cause, cause, why_it_stays=cause)
+        with custody.hold(guest.images) as held:
+            barriers = [mover.barrier(guest, held, target) for target in _other_members()]
+        return replace(found, barriers=tuple(filter(None, barriers)))
 
     async def recall_failure(self) -> None:
         """Update `failure`."""
@@ -404,6 +424,8 @@ class _Guest:
             self.failure = await in_thread(unloadable.read, self.directory, abandon_on_cancel=True)
 
     async def examine(self, provided: trial.Provided, *, afresh: bool) -> None:
+        with suppress(OSError, MemoryError, OperatorError), trio.move_on_after(_ANSWER_S):
+            self._replacements = await in_thread(self._watch_files, abandon_on_cancel=True, limiter=self._files_thread)
         # Another operation, a busy QEMU, a shortage or a restart of the store leaves the last result standing.
         with suppress(OSError, MemoryError, OperatorError):
             if self.directory.exists():
@@ -456,6 +478,14 @@ class _Guest:
             conditions += tuple(emulation.of_running(self.name, started.settings.command, has_kvm=guest.has_kvm))
             # Without a saved state, any QEMU will do.
             return _Result(conditions, qemu.version() if started.settings.state_directory else ())
+
+    def _watch_files(self) -> tuple[Condition, ...]:
+        if not self.directory.exists():
+            return ()
+        with self._connected() as qemu:
+            guest = running.describe(qemu, self.directory)
+        # A file system that hangs must not keep a stop from its turn.
+        return replacement.conditions(self.name, guest.images.read())
 
     def _diversion(self, note: runs.Note) -> Iterator[Condition]:
         if note != self._note:

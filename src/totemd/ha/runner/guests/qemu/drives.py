@@ -4,13 +4,16 @@ import json
 import os
 import stat
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeAlias
 
 from totemd.host.portability import drop_cached_pages
 from totemd.record import record, replace
 
 SAMPLE_BYTES: Final = 1 << 20
+
+Source: TypeAlias = Callable[[str], str]
+"""Returns from where to read an image, given its path."""
 
 
 @record
@@ -30,20 +33,26 @@ def parse(block: Mapping[str, Any]) -> Drive:
     """Convert an entry of QEMU's query-block."""
     images, image = [], block["inserted"]["image"]
     while image:
-        images.append(_plain_name(image["filename"]))
+        images.append(plain_name(image["filename"]))
         image = image.get("backing-image")
     is_disk = not (block["inserted"]["ro"] or block["removable"])
     # A filter has the name of the image below it.
     return Drive(block.get("qdev") or block["device"], tuple(dict.fromkeys(images)), is_disk)
 
 
-def _plain_name(name: str) -> str:
+def given_name(name: str) -> str:
     """QEMU names an image by all its options if the path alone would not reproduce them."""
     if name.startswith("json:"):
         options = json.loads(name.removeprefix("json:"))
         while "file" in options:
             options = options["file"]
         name = options.get("filename", name)
+    return name
+
+
+def plain_name(name: str) -> str:
+    """Return an image's URL, or its normal path."""
+    name = given_name(name)
     return name if is_url(name) else os.path.normpath(os.path.join("/", name))
 
 
@@ -52,17 +61,22 @@ def is_url(name: str) -> bool:
     return not name.startswith("/") and ":" in name
 
 
-def marked(drives: Sequence[Drive]) -> tuple[Drive, ...]:
+def is_flash(drive: Drive) -> bool:
+    """Return whether a drive has firmware or its variables."""
+    return "flash" in drive.device
+
+
+def marked(drives: Sequence[Drive], source: Source) -> tuple[Drive, ...]:
     """Return the drives with their marks. Raises OSError."""
-    return tuple(replace(drive, marks=tuple(mark(drive, image) for image in drive.images)) for drive in drives)
+    return tuple(replace(drive, marks=tuple(mark(drive, image, source) for image in drive.images)) for drive in drives)
 
 
-def mark(drive: Drive, image: str) -> str:
+def mark(drive: Drive, image: str, source: Source) -> str:
     """Return the mark of one of a drive's images. Raises OSError."""
     # Firmware travels with the memory, so nodes may have different releases of it.
-    if is_url(image) or "flash" in drive.device:
+    if is_url(image) or is_flash(drive):
         return ""
-    with open(os.open(image, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+    with open(os.open(source(image), os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
         found = os.fstat(file.fileno())
         if stat.S_ISCHR(found.st_mode):
             return ""
@@ -71,6 +85,11 @@ def mark(drive: Drive, image: str) -> str:
         mark = f"{zlib.crc32(file.read(SAMPLE_BYTES))} {file.seek(0, os.SEEK_END)}"
     # Each node may have its own copy of a CD image, with another time. A backing file can be changed by a commit.
     return f"{mark} {int(found.st_mtime)}" if image != drive.images[0] and stat.S_ISREG(found.st_mode) else mark
+
+
+def marked_size(text: str) -> str:
+    """Return the part of a mark that is the image's size."""
+    return " ".join(text.split()[1:2])
 
 
 def differences(saved: Sequence[Drive], opened: Sequence[Drive]) -> Iterator[str]:

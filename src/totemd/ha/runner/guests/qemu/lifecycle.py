@@ -7,7 +7,7 @@ when a new QEMU is ready to execute the guest.
 import os
 import signal
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -19,13 +19,16 @@ from totemd.client._files import Files, files_at
 from totemd.documents import encode
 from totemd.errors import OperatorError, printable
 from totemd.ha.core.guests.handover import Commitment, source_may_continue
+from totemd.ha.core.model.inquiries import Barrier
 from totemd.ha.core.model.memory import MIB
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
+    custody,
     drives,
     jobs,
     keeper,
     mobility,
+    open_files,
     orders,
     resumption,
     running,
@@ -38,6 +41,7 @@ from totemd.ha.runner.guests.qemu import (
     transfer,
     unloadable,
 )
+from totemd.ha.runner.guests.qemu.custody import Held, Replaced
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.jobs import Busy
 from totemd.ha.runner.guests.qemu.orders import Ask
@@ -200,6 +204,7 @@ class Guest:
                         raise Obsolete("an administrator has discarded its memory")
                     memory = self._find_memory(wanted, note, token, loans)
                     clocks = self._read_clocks() if memory.header.clocks else ()
+                    checked = state.identify_disks(memory.header)
                     state.check(memory.header, memory.settings, service, clocks)
                 except Obsolete as cause:
                     memory = None
@@ -212,7 +217,9 @@ class Guest:
                 opened, devices = qemu.drives(), qemu.devices()
                 self._check_images(note, opened)
                 if memory:
-                    state.check_process(memory.header, qemu)
+                    with custody.hold(qemu.images()) as held:
+                        state.check_process(memory.header, qemu, held.source, checked)
+                        custody.guard(qemu, held)
                     memory.load(qemu)
             except (Unusable, OSError) as error:
                 raise _Failed(error, has_state=memory is not None or isinstance(error, Unusable)) from None
@@ -286,6 +293,8 @@ class Guest:
             raise OperatorError(f"{self._name} cannot resume here: {failure}; {remedy}") from None
 
     def _record(self, qemu: Qemu, started: Started) -> None:
+        with suppress(OSError):
+            open_files.pin(self._directory, qemu.images().read())
         (self._directory / "started").write_bytes(encode(started))
         (self._directory / "pid").write_text(f"{qemu.pid}\n")
 
@@ -307,20 +316,20 @@ class Guest:
 
     # Migrating
 
-    def why_not_live(self, qemu: Qemu, guest: Running, targets: Iterable[NodeId]) -> str:
-        """Return why this QEMU can migrate to none of these nodes, or "". Raises OSError or OperatorError."""
+    def why_not_live(self, qemu: Qemu, guest: Running) -> str:
+        """Return why this QEMU can migrate to no node, or "". Raises OSError or OperatorError."""
         if obstacle := mobility.why_not_live(self._name, guest):
             return obstacle
-        if obstacle := transfer.obstacle(qemu):
-            return obstacle
-        for target in () if guest.started.settings.state_directory else targets:
-            try:
-                obstacle = sharing.obstacle(qemu, self._service, self._name, target, self._ask)
-            except OSError as error:
-                return f"its disks cannot be examined: {error}"
-            if not obstacle:
-                break
-        return obstacle
+        return transfer.obstacle(qemu) or sharing.doubt(guest)
+
+    def barrier(self, guest: Running, held: Held, target: NodeId) -> Barrier | None:
+        """Return why the memory cannot go to this node, as far as its images show. Raises OperatorError."""
+        try:
+            cause = sharing.obstacle(guest, held, self._service, self._name, target, self._ask)
+        except OSError as error:
+            return Barrier(target, f"its disks cannot be examined: {error}")
+        # A saved state would not resume there either. Without one, the guest may be meant to boot from another image.
+        return Barrier(target, cause, keeps_guest=bool(guest.started.settings.state_directory)) if cause else None
 
     def migrate(
         self,
@@ -343,8 +352,41 @@ class Guest:
             jobs.end(qemu, self._directory)
         guest = running.describe(qemu, self._directory)
         jobs.refuse(guest.jobs)
-        if obstacle := self.why_not_live(qemu, guest, [target]):
-            raise Immovable(obstacle)
+        try:
+            with custody.hold(guest.images) as held:
+                barrier = self.barrier(guest, held, target)
+                if barrier and barrier.keeps_guest:
+                    raise OperatorError(barrier.cause)
+                if obstacle := self.why_not_live(qemu, guest) or (barrier and barrier.cause):
+                    raise Immovable(obstacle)
+                self._hand_over(qemu, guest, held, token, source, target, report)
+        except Replaced as error:
+            raise Immovable(str(error)) from None
+        lines = [*jobs.cancelled(self._name, self._directory), f"{self._name} has copied its memory to node {target}"]
+        (self._directory / "left").write_text("\n".join(lines) + "\n")
+        # The unit's stop begins while QEMU frees its memory, and waits for that.
+        try:
+            qemu.ask("quit")
+        except OSError:
+            qemu.end()
+        report(Progress(Phase.RELEASING))
+
+    def _hand_over(
+        self,
+        qemu: Qemu,
+        guest: Running,
+        held: Held,
+        token: int,
+        source: NodeId,
+        target: NodeId,
+        report: Callable[[Progress], None],
+    ) -> None:
+        def follow(copied: transfer.Progress) -> None:
+            # A copy that breaks at its very end would make QEMU open the other file and continue.
+            if not copied.is_switching:
+                held.check()
+            report(_progress(copied))
+
         started = guest.started
         digest = started.settings.digest
         request = runs.last_request(self._files, self._service) or started.request
@@ -356,6 +398,7 @@ class Guest:
             qemu.version(),
             guest.written,
             opened,
+            held.source,
             paused=False,
         )
         try:
@@ -368,26 +411,20 @@ class Guest:
             raise Immovable(f"{definition.path_of('run', self._name)} has changed since its start")
         handover = sending.Handover(self._files, self._ask, self._service, self._name, target, began_at)
         runtime.commit(self._directory, Commitment.COPYING)
+        custody.guard(qemu, held)
         handover.invite(Note(started.run), version)
-        paused_at = handover.copy(qemu, qemu.version(), digest, token, lambda copied: report(_progress(copied)))
+        paused_at = handover.copy(qemu, qemu.version(), digest, token, follow)
         qemu.silence_s = orders.CONFIRM_S
         header = encode(describe()).decode().rstrip()
         handover.confirm(paused_at)
         runtime.commit(self._directory, Commitment.NAMING)
-        self._check_unchanged(qemu, opened)
+        self._check_unchanged(qemu, opened, held)
         handover.name(Note(started.run, header=header, source=source))
-        self._check_unchanged(qemu, opened)
+        self._check_unchanged(qemu, opened, held)
         runtime.commit(self._directory, Commitment.ENDING)
-        lines = [*jobs.cancelled(self._name, self._directory), f"{self._name} has copied its memory to node {target}"]
-        (self._directory / "left").write_text("\n".join(lines) + "\n")
-        # The unit's stop begins while QEMU frees its memory, and waits for that.
-        try:
-            qemu.ask("quit")
-        except OSError:
-            qemu.end()
-        report(Progress(Phase.RELEASING))
 
-    def _check_unchanged(self, qemu: Qemu, opened: Sequence[drives.Drive]) -> None:
+    def _check_unchanged(self, qemu: Qemu, opened: Sequence[drives.Drive], held: Held) -> None:
+        held.check()
         jobs.refuse(jobs.read(qemu))
         if qemu.status() != "postmigrate" or qemu.drives() != opened:
             raise QemuError("another monitor has let the guest continue, or has changed its disks")
@@ -427,6 +464,8 @@ class Guest:
                 self.stop(qemu, moving=True, is_retry=True)
                 return
             self._log(f"{self._name} is not saved, because {obstacle}")
+            if may_refuse and (cause := self._why_it_stays(qemu)):
+                raise OperatorError(cause)
         if self._shut_down(qemu, timeout_s, unpauses=not may_refuse):
             return
         if may_refuse:
@@ -449,6 +488,11 @@ class Guest:
             self._log(line)
         return has_ended
 
+    def _why_it_stays(self, qemu: Qemu) -> str:
+        with suppress(OSError):
+            return mobility.why_it_stays(running.describe(qemu, self._directory))
+        return ""
+
     def _recover(self, qemu: Qemu) -> bool:
         try:
             return sending.recover(self._files, self._name, self._directory, qemu)
@@ -457,6 +501,10 @@ class Guest:
 
     def _save(self, qemu: Qemu, started: Started, note: Note) -> str:
         """Save the guest and end QEMU. Return why QEMU is left running instead, or ""."""
+        with ExitStack() as holding:
+            return self._save_holding(qemu, started, note, holding)
+
+    def _save_holding(self, qemu: Qemu, started: Started, note: Note, holding: ExitStack) -> str:
         if not started.settings.state_directory:
             return "its definition has no StateDirectory"
         saved, was_paused = self._state(started.settings, started.run), False
@@ -466,16 +514,21 @@ class Guest:
             if obstacle := jobs.obstacle(guest.jobs) or mobility.obstacle(guest):
                 return obstacle
             was_paused = guest.status == "paused"
+            held = holding.enter_context(custody.hold(guest.images))
             # After a live snapshot the definition has to change, and the images decide alone.
             digest = "" if note.images else started.settings.digest
             request = runs.last_request(self._files, self._service) or started.request
-            describe = partial(saved.describe, digest, request, qemu.version(), guest.written, guest.drives)
+            describe = partial(
+                saved.describe, digest, request, qemu.version(), guest.written, guest.drives, held.source
+            )
             # The temporary image of snapshot=on is gone already, and fails here.
             can_expire = not all(disk.stamp for disk in describe(paused=was_paused).disks)
+            custody.guard(qemu, held)
             with closing(qemu.save()) as chunks:
-                saved.write(chunks)
+                saved.write(held.watching(chunks))
             clocks = self._read_clocks() if can_expire else ()
             saved.seal(describe(paused=was_paused, clocks=clocks))
+            held.check()
             if qemu.status() == "running":
                 raise QemuError("another monitor has let the guest continue")
             if obstacle := jobs.obstacle(jobs.read(qemu)):

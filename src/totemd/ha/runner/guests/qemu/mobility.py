@@ -4,8 +4,14 @@ from contextlib import suppress
 
 from totemd.errors import OperatorError
 from totemd.ha.host_files import ENDING
-from totemd.ha.runner.guests.qemu import settings, state
+from totemd.ha.runner.guests.qemu import open_files, settings, state
 from totemd.ha.runner.guests.qemu.running import Running
+
+
+def why_it_stays(guest: Running) -> str:
+    """Return why a planned move is refused, although the guest could be shut down. Raises OSError."""
+    replaced = open_files.first_replaced(guest.images.read())
+    return replaced.replacement if replaced else ""
 
 
 def why_not_live(name: str, guest: Running) -> str:

@@ -7,10 +7,12 @@ import subprocess
 import time
 from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import IO, Any, Final
 
 from totemd.ha.runner import cgroups
+from totemd.ha.runner.guests.qemu import open_files
 from totemd.ha.runner.guests.qemu.drives import Drive, is_url, parse
 
 CHUNK_BYTES: Final = 1 << 20
@@ -21,6 +23,7 @@ _POLL_S: Final = 0.02
 _EXIT_POLL_S: Final = 0.003
 """The guest of a live move stands still meanwhile."""
 _LINE_BYTES_MAX: Final = 16 << 20
+_LENT: Final = "totemd-image"
 _CAPABILITIES: Final = ("auto-converge", "events", "late-block-activate", "return-path")
 _PLAIN_MIGRATION: Final = {"tls-creds": "", "max-bandwidth": 1 << 40}
 
@@ -166,6 +169,29 @@ class Qemu:
         """Return the drives that have a medium."""
         return tuple(parse(block) for block in self.ask("query-block") if "inserted" in block)
 
+    def images(self) -> open_files.Images:
+        """Return the drives' files and block devices."""
+        names = open_files.names(self.ask("query-block"), self.ask("query-named-block-nodes"))
+        return open_files.Images(self.pid, str(self.directory), names)
+
+    def lend(self, descriptors: Sequence[int]) -> None:
+        """Let QEMU keep these descriptors until the guest runs, in place of earlier ones. See `custody`."""
+        for number, descriptor in enumerate(descriptors):
+            self.ask("getfd", {"fdname": f"{_LENT}{number}"}, [descriptor])
+        with suppress(_Refusal):
+            for number in count(len(descriptors)):
+                self.ask("closefd", {"fdname": f"{_LENT}{number}"})
+
+    def end_loan(self) -> None:
+        """Take the descriptors back from a guest that runs again. End it, if QEMU has changed files as it continued."""
+        if swap := self._swap():
+            self.end()
+            raise QemuError(f"the guest was ended, because {swap}")
+        self.lend(())
+
+    def _swap(self) -> str:
+        return next((file.replacement for file in self.images().read() if file.would_be_swapped), "")
+
     def devices(self) -> tuple[str, ...]:
         """Return a list that changes when a device is plugged in or removed. It is never empty."""
         paths = ("/machine/peripheral", "/machine/peripheral-anon")
@@ -232,12 +258,18 @@ class Qemu:
     def unpause(self) -> None:
         """Let the guest run, once a `load` or an abandoned `save` has ended."""
         self.wait_for_migration()
+        # After an IO error QEMU still has write access, and the file system may hang.
+        regains_access = self.status() not in ("io-error", "prelaunch")
+        if regains_access and (swap := self._swap()):
+            raise QemuError(swap)
         before, self.may_have_run = self.may_have_run, True
         try:
             self.ask("cont")
         except _Refusal:
             self.may_have_run = before
             raise
+        if regains_access:
+            self.end_loan()
 
     def announce(self) -> None:
         """Tell the switches where the guest's MAC addresses are now. The times are QEMU's defaults, in ms."""

@@ -148,6 +148,7 @@ class InReceiver:
             with suppress(OSError), closing(qemu):
                 # The runner must not take it for the running guest.
                 (self._directory / "qmp").unlink(missing_ok=True)
+                qemu.lend(())
                 attachment.detach(qemu, self._arrival.plan)
                 receiver_unit.take_back(self._name, pids)
                 self._save_at_source(qemu)

@@ -8,6 +8,7 @@ from pathlib import Path
 from totemd.ha.runner.guests.qemu import jobs, runtime
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.jobs import Job
+from totemd.ha.runner.guests.qemu.open_files import Images
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Note
 from totemd.ha.runner.guests.qemu.runtime import Started
@@ -25,6 +26,8 @@ class Running:
     devices: tuple[str, ...]
     written: tuple[str, ...]
     """The paths or URLs of the images that it can write."""
+    images: Images
+    """Its `read` gives the identity and size of each open file. That is left to the user, because it may hang."""
     jobs: tuple[Job, ...]
     has_kvm: bool
 
@@ -42,6 +45,7 @@ def describe(qemu: Qemu, directory: Path) -> Running:
         drives=qemu.drives(),
         devices=qemu.devices(),
         written=tuple(qemu.writable_disks()),
+        images=qemu.images(),
         jobs=jobs.read(qemu),
         has_kvm=qemu.ask("query-kvm")["enabled"],
     )

@@ -124,5 +124,7 @@ def recover(files: Files, name: str, directory: Path, qemu: Qemu) -> bool:
     transfer.abort(qemu)
     if qemu.status() == "postmigrate":
         qemu.unpause()
+    elif qemu.status() == "running":
+        qemu.end_loan()
     runtime.commit(directory, Commitment.NONE)
     return True

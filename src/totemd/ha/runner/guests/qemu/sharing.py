@@ -4,44 +4,87 @@ A StateDirectory says that the storage is shared. A guest without one may boot f
 """
 
 import os
+import stat
 from collections.abc import Iterator
 
 from totemd.ha.runner.guests.qemu import drives, state
+from totemd.ha.runner.guests.qemu.custody import Held
+from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.drives import Drive, Source
 from totemd.ha.runner.guests.qemu.orders import CONFIRM_S, Ask, Order, Step, Verdict
-from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.running import Running
+from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.ids import NodeId
 
 
-def look(order: Order, absent: tuple[str, ...] = ()) -> tuple[str, ...]:
-    """Return a mark for each image of the order; an empty one below the paths in `absent`. Raises OSError."""
-    return tuple("" if image.startswith(absent) else _mark(order, drive, image) for drive, image in _images(order))
+def look(order: Order, provided: Provided) -> tuple[str, ...]:
+    """Return a mark for each image of the order; an empty one if the service brings it along. Raises Immovable."""
+    return tuple(_mark_here(order, drive, image, provided) for drive, image in _images(order))
 
 
-def _images(order: Order) -> Iterator[tuple[drives.Drive, str]]:
+def _mark_here(order: Order, drive: Drive, image: str, provided: Provided) -> str:
+    if image.startswith(provided.mounts) or os.path.realpath(image).startswith(provided.mounts):
+        return ""
+    try:
+        return _mark(order, drive, image, os.fspath)
+    except OSError as error:
+        # Such as a volume that only the owner activates.
+        if provided.has_helpers:
+            return ""
+        raise Immovable(f"{image}: {error.strerror}") from None
+
+
+def _images(order: Order) -> Iterator[tuple[Drive, str]]:
     return ((drive, image) for drive in order.drives for image in drive.images)
 
 
-def _mark(order: Order, drive: drives.Drive, image: str) -> str:
+def _mark(order: Order, drive: Drive, image: str, source: Source) -> str:
     if image not in order.written:
-        return drives.mark(drive, image)
+        return drives.mark(drive, image, source)
     # NFS refreshes a file's times when it is opened.
-    with open(os.open(image, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+    with open(os.open(source(image), os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
         return f"{os.fstat(file.fileno()).st_ctime_ns:024}"
 
 
-def obstacle(qemu: Qemu, service: str, guest: str, target: NodeId, ask: Ask) -> str:
+def doubt(guest: Running) -> str:
+    """Return why no look can show that a target has the same disks, or ""."""
+    paths = map(drives.given_name, guest.written)
+    if guest.started.settings.state_directory or all(map(os.path.isfile, paths)):
+        return ""
+    return "it has a block device or a network disk, and no StateDirectory says that its storage is shared"
+
+
+def obstacle(guest: Running, held: Held, service: str, name: str, target: NodeId, ask: Ask) -> str:
     """Return why the target may have other images, or "". Raises OSError or OperatorError."""
-    written = tuple(qemu.writable_disks())
-    if not all(state.examine_disk(path).stamp for path in written):
-        return "it has a block device or a network disk, and no StateDirectory says that its storage is shared"
-    order = Order(Step.LOOK, service, guest, "", drives=qemu.drives(), written=written)
-    earlier = look(order)
+    local = [drives.plain_name(path) for path in guest.written if not drives.is_url(drives.given_name(path))]
+    written = tuple(path for path in dict.fromkeys(local) if stat.S_ISREG(os.stat(held.source(path)).st_mode))
+    devices = set(local).difference(written)
+    for path in devices:
+        state.examine_disk(path, held.source)
+    order = Order(Step.LOOK, service, name, "", drives=_with_data_files(guest, held), written=written)
+    earlier = [_mark(order, drive, image, held.source) for drive, image in _images(order)]
     reply = ask(target, order, 3 * CONFIRM_S)
-    later = look(order)
+    later = [_mark(order, drive, image, held.source) for drive, image in _images(order)]
+    # Release 0.5.0 also fails for a device that the service has yet to activate there. Its trial finds missing files.
+    if reply.verdict is Verdict.FAILED and guest.started.settings.state_directory:
+        return ""
     if reply.verdict is not Verdict.DONE or len(reply.marks) != len(earlier):
         return f"the target cannot examine its images: {reply.cause}"
     for (_, image), before, there, after in zip(_images(order), earlier, reply.marks, later, strict=True):
-        # The guest goes on writing, so the same file's time of change lies between the two.
-        if there and not before <= there <= after:
-            return f"{image} is another file on the target"
+        if there and not _agrees(before, there, after, is_device=image in devices):
+            return f"{image} is another {'device' if image in devices else 'file'} on the target"
     return ""
+
+
+def _with_data_files(guest: Running, held: Held) -> tuple[Drive, ...]:
+    known = {image for drive in guest.drives for image in drive.images}
+    others = (file.image for file in held.files if file.image.path not in known)
+    return (*guest.drives, *(Drive("data", (image.path,), image.is_written) for image in others))
+
+
+def _agrees(before: str, there: str, after: str, *, is_device: bool) -> bool:
+    """Compare the target's mark with the source's two, between which the guest has gone on writing."""
+    if is_device:
+        # The beginning of a device may change and change back at any time. The next owner compares it.
+        return drives.marked_size(there) in (drives.marked_size(before), drives.marked_size(after))
+    return before <= there <= after

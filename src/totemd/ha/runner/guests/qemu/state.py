@@ -8,7 +8,7 @@ import re
 import stat
 import time
 import zlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -16,7 +16,8 @@ from typing import BinaryIO, Final
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.runner.guests.qemu.drives import Drive, differences, is_url, marked
+from totemd.ha.runner.guests.qemu.drives import Drive, Source, differences, is_url, marked
+from totemd.ha.runner.guests.qemu.open_files import identify
 from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run
 from totemd.ha.runner.guests.qemu.settings import Settings
@@ -79,12 +80,12 @@ class Header:
         return abs(time.time() - self.saved_at)
 
 
-def examine_disk(path: str) -> Disk:
+def examine_disk(path: str, source: Source = os.fspath) -> Disk:
     """Flush a disk, and return its stamp. Raises OSError."""
     if is_url(path):
         return Disk(path, "")
     # NFS refreshes a file's times when it is opened.
-    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    descriptor = os.open(source(path), os.O_RDONLY | os.O_NONBLOCK)
     try:
         os.fsync(descriptor)
         found = os.fstat(descriptor)
@@ -134,13 +135,16 @@ class StateFile:
         version: tuple[int, ...],
         disks: Sequence[str],
         drives: Sequence[Drive],
+        source: Source,
         *,
         paused: bool,
         clocks: tuple[Reading, ...] = (),
     ) -> Header:
         """Return the header for what is written, with the disks as they are now."""
-        stamped, now, stream = tuple(map(examine_disk, disks)), int(time.time()), (self.size, self.checksum)
-        header = Header(self._run, digest, version, stamped, now, request, *stream, marked(drives), paused)
+        stamped = tuple(examine_disk(path, source) for path in disks)
+        now = int(time.time())
+        stream = self.size, self.checksum
+        header = Header(self._run, digest, version, stamped, now, request, *stream, marked(drives, source), paused)
         return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()), clocks=clocks)
 
     def seal(self, header: Header) -> None:
@@ -247,12 +251,23 @@ def check(header: Header, wanted: Settings, service: Definition, clocks: Sequenc
             raise Obsolete(f"its service may have been stopped since the save, and {disk.path} changed")
 
 
-def check_process(header: Header, qemu: Qemu) -> None:
-    """Raise Unusable unless a new QEMU is recent enough, and has opened the images that the state was saved with."""
+def identify_disks(header: Header, source: Source = os.fspath) -> dict[str, str]:
+    """Return the identities of a state's local disks. Raises OSError."""
+    return {disk.path: identify(source(disk.path)) for disk in header.disks if not is_url(disk.path)}
+
+
+def check_process(header: Header, qemu: Qemu, source: Source, checked: Mapping[str, str]) -> None:
+    """Raise Unusable unless a new QEMU is recent enough, and has opened the images that the state was saved with.
+
+    `checked` is the result of `identify_disks` from before `check`.
+    """
+    for path, identity in identify_disks(header, source).items():
+        if identity != checked[path]:
+            raise Unusable(f"{path} was replaced during this start")
     if qemu.version() < header.qemu_version:
         raise Unusable(f"its state is from the newer QEMU {'.'.join(map(str, header.qemu_version))}")
     if header.drives:
-        if difference := next(differences(header.drives, marked(qemu.drives())), ""):
+        if difference := next(differences(header.drives, marked(qemu.drives(), source)), ""):
             raise Unusable(difference)
     elif (saved := [disk.path for disk in header.disks]) != (opened := qemu.writable_disks()):
         raise Unusable(f"it was saved with {', '.join(saved)}, but QEMU has opened {', '.join(opened)}")
