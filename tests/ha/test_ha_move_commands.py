@@ -15,7 +15,7 @@ from totemd.documents import decode, encode
 from totemd.ha.admin import access, operations
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
-from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.inquiries import Assessment, Barrier
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
 from totemd.ha.core.model.reports import Caveat, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
@@ -92,6 +92,8 @@ def admin(files, monkeypatch):
         (Assessment(), Assessment(why_not_live="no port\x1b"), "saved", "n2 cannot receive it: no port"),
         (Assessment(why_not_live="paused", why_not_saved="full"), Assessment(), "shutdown", "paused, and full"),
         (Assessment(), None, "unknown", "n2 cannot tell"),
+        (Assessment(barriers=(Barrier(2, "another file"),)), Assessment(), "saved", "another file"),
+        (Assessment(barriers=(Barrier(3, "another file", keeps_guest=True),)), Assessment(), "live", ""),
     ],
 )
 def test_a_dry_run_says_how_and_why_and_live_refuses_a_fallback(admin, files, source, target, method, reason):
@@ -106,6 +108,19 @@ def test_a_dry_run_says_how_and_why_and_live_refuses_a_fallback(admin, files, so
             with pytest.raises(Refused, match=f"cannot move live, because {reason}"):
                 operation(subject, manner=Manner.LIVE)
     assert files.contents == before
+
+
+@pytest.mark.parametrize("manner", [Manner.ANY, Manner.SAVE])
+@pytest.mark.parametrize(
+    "source", [Assessment(why_it_stays="a file"), Assessment(barriers=(Barrier(2, "a file", keeps_guest=True),))]
+)
+def test_no_move_begins_towards_another_image(admin, files, source, manner):
+    files.answers = {1: source, 2: Assessment()}
+    with pytest.raises(Refused, match="because a file; the guest keeps running"):
+        admin.move(NAME, 2, manner=manner)
+    drain = admin.drain(1, dry_run=True)
+    assert drain.plan[0].method == "refused"
+    assert not any("block job" in warning for warning in drain.warnings)
 
 
 @pytest.mark.parametrize("holdup", ["none", "copy", "maintenance has just ended"])

@@ -70,6 +70,9 @@ class Model:
     def lend(self, descriptors):
         assert not descriptors
 
+    def set_kvm_clock(self):
+        assert self.state != "inmigrate"
+
     def end_loan(self):
         assert self.state == "running"
 

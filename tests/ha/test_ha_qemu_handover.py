@@ -22,6 +22,7 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.runner.guests.qemu import (
     attachment,
     attendant,
+    complaints,
     diskless,
     jobs,
     keeper,
@@ -96,6 +97,7 @@ class Nodes(World):
         self.keepers = {}
         self.answers = {}
         self.elsewhere = {}
+        self.journal = ""
         self.fails_to_attach = False
         self.steps_left = -1
         self.put = self._killable(files.put)
@@ -170,7 +172,7 @@ class Nodes(World):
         door = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         door.bind(str(directory / "orders"))
         door.listen()
-        made = keeper.Keeper(name, self, self.ask)
+        made = keeper.Keeper(name, self)
 
         def serve():
             self.here.nodeid = nodeid
@@ -210,6 +212,8 @@ class Nodes(World):
     def ask(self, nodeid, order, timeout_s):
         if order.step in self.answers:
             return Reply(self.answers[order.step], "a fault")
+        if order.step is Step.EXPLAIN:
+            return Reply(cause=complaints.in_log(self.journal.replace("IDENT", order.ident), order.ident))
         if order.step is Step.LOOK:
             self.qemu.unpause()
             return Reply(marks=sharing.look(replace(order, **self.elsewhere), Provided()))
@@ -292,12 +296,14 @@ def test_a_block_job_keeps_the_guest_unless_it_must_leave(nodes, monkeypatch):
     assert nodes.start_on(TARGET)
 
 
-@pytest.mark.parametrize("owner", [SOURCE, TARGET, 3])
-def test_any_node_resumes_the_copied_memory_once(nodes, owner):
+def test_only_the_target_resumes_the_copied_memory_and_only_once(nodes):
     nodes.migrate()
     assert not nodes.is_unwanted()
     assert runs.read_note(nodes, "vm")[0].state, "release 0.4.0 would boot the guest"
-    assert nodes.start_on(owner)
+    for other in (SOURCE, 3):
+        with pytest.raises(OperatorError, match="node 2 has its memory"):
+            nodes.start_on(other)
+    assert nodes.start_on(TARGET)
     assert runtime.take_pause_s(nodes.directory) > 0
     assert runtime.take_pause_s(nodes.directory) == 0
     nodes.qemu.end()
@@ -381,13 +387,16 @@ def test_the_guest_stays_if_the_receiver_has_not_loaded_its_memory(nodes, monkey
     assert nodes.qemu.state == "running"
 
 
-def test_a_receiver_keeps_the_memory_if_the_next_one_has_not_loaded_it(nodes, monkeypatch):
-    nodes.migrate()
-    monkeypatch.setattr(transfer, "has_arrived", lambda qemu, wait_s: False)
-    with pytest.raises(OperatorError, match="not got all memory"):
-        nodes.start_on(3)
-    assert runs.read_note(nodes, "vm")[0].holder.nodeid == TARGET
-    assert nodes.start_on(TARGET)
+@pytest.mark.parametrize("step", ["send", "has_arrived"])
+def test_the_reason_of_a_receiver_that_rejects_the_stream_is_the_error(nodes, monkeypatch, step):
+    def reject(*_):
+        raise transfer.Broken("Cannot write to TLS channel")
+
+    monkeypatch.setattr(transfer, step, reject)
+    nodes.journal = f"kvm: old\n{complaints.heading('IDENT')}\nkvm: warning: slow\nqemu-system-x86_64: Size mismatch\n"
+    with pytest.raises(OperatorError, match=r"has not loaded its memory: Size mismatch$"):
+        nodes.migrate()
+    assert nodes.qemu.state == "running"
 
 
 @pytest.mark.parametrize("verdict", [Verdict.SILENT, Verdict.ABSENT, Verdict.GONE])
@@ -402,38 +411,30 @@ def test_the_guest_stays_unless_the_target_confirms(nodes, verdict):
 @pytest.mark.parametrize(
     ("fault", "value"), [("fails_to_attach", True), ("is_locked", True), ("top", "nbd://other"), ("version", (7, 1))]
 )
-def test_a_failed_start_keeps_the_memory_for_another_node(nodes, monkeypatch, fault, value):
+def test_a_failed_start_keeps_the_memory_for_the_next(nodes, monkeypatch, fault, value):
     nodes.migrate()
     with monkeypatch.context() as broken:
         broken.setattr(nodes, fault, value)
         with pytest.raises(OperatorError, match="cannot resume here"):
             nodes.start_on(TARGET)
     assert not list(nodes.shared.iterdir())
-    assert nodes.start_on(3)
-
-
-def test_memory_that_even_the_source_cannot_attach_becomes_a_saved_state(nodes):
-    nodes.migrate()
-    nodes.fails_to_attach = True
-    with pytest.raises(OperatorError, match="no such image"):
-        nodes.start_on(SOURCE)
-    assert nodes.start_on(3)
+    assert nodes.start_on(TARGET)
 
 
 def test_the_target_resumes_a_guest_whose_keeper_was_killed(nodes):
     nodes.migrate()
     nodes.kill_keeper()
     assert nodes.start_on(TARGET)
-    assert not keeper.Keeper("vm", nodes, nodes.ask).take_over()
+    assert not keeper.Keeper("vm", nodes).take_over()
 
 
-def test_another_node_waits_for_the_successor_of_a_killed_keeper(nodes):
+def test_a_receiver_without_a_keeper_does_not_count_as_gone(nodes):
     nodes.migrate()
     nodes.kill_keeper()
     ident = runs.read_note(nodes, "vm")[0].holder.ident
-    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", ident), 1).verdict is Verdict.SILENT
+    assert nodes.ask(TARGET, Order(Step.CONFIRM, "vm", "vm", ident), 1).verdict is Verdict.SILENT
     nodes.restart_keeper()
-    assert nodes.start_on(3)
+    assert nodes.ask(TARGET, Order(Step.CONFIRM, "vm", "vm", ident), 1).verdict is Verdict.DONE
 
 
 def test_a_successor_waits_for_a_start_that_has_the_receiver(nodes, monkeypatch):
@@ -448,14 +449,14 @@ def test_a_successor_waits_for_a_start_that_has_the_receiver(nodes, monkeypatch)
         broken.setattr(attachment, "attach", attach)
         with pytest.raises(OperatorError, match="no such image"):
             nodes.start_on(TARGET)
-    assert nodes.start_on(3)
+    assert nodes.start_on(TARGET)
 
 
 def test_an_unconfirmed_receiver_ends_with_its_keeper(nodes):
     nodes.migrate_until(COPIED)
     nodes.kill_keeper()
     nodes.here.nodeid = TARGET
-    assert not keeper.Keeper("vm", nodes, nodes.ask).take_over()
+    assert not keeper.Keeper("vm", nodes).take_over()
 
 
 def restart_without_state_directory(nodes):
@@ -470,10 +471,9 @@ def test_a_guest_without_a_state_directory_moves_live_and_is_never_saved(nodes):
     nodes.migrate()
     nodes.fails_to_attach = True
     with pytest.raises(OperatorError, match="no such image"):
-        nodes.start_on(SOURCE)
-    assert runs.read_note(nodes, "vm")[0].holder.nodeid == SOURCE
+        nodes.start_on(TARGET)
     nodes.fails_to_attach = False
-    assert nodes.start_on(3)
+    assert nodes.start_on(TARGET)
 
 
 def test_without_a_state_directory_the_target_must_be_seen_to_have_the_same_images(nodes):
@@ -509,18 +509,13 @@ def test_a_receiver_that_dies_at_its_start_is_no_reason_to_save_the_guest(nodes,
         nodes.migrate()
 
 
-def test_memory_that_has_not_run_in_a_newer_qemu_can_come_back(nodes, monkeypatch):
-    monkeypatch.setattr(Receiver, "version", lambda qemu: (10, 0) if qemu.pid == TARGET else nodes.version)
+def test_a_request_of_release_0_5_for_the_memory_is_refused_and_costs_nothing(nodes):
     nodes.migrate()
-    assert nodes.start_on(SOURCE)
-
-
-def test_a_receiver_that_is_no_longer_named_passes_nothing_on(nodes):
-    nodes.migrate_until(NAMED)
-    ident = runs.read_note(nodes, "vm")[0].holder.ident
-    assert nodes.recover()
-    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", ident), 1).verdict is Verdict.FAILED
-    assert not runs.read_note(nodes, "vm")[0].holder.ident
+    note = runs.read_note(nodes, "vm")
+    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", note[0].holder.ident), 1).verdict is Verdict.FAILED
+    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", "another"), 1).verdict is Verdict.GONE
+    assert runs.read_note(nodes, "vm") == note
+    assert nodes.start_on(TARGET)
 
 
 def test_the_target_drops_its_cache_of_a_disk_before_qemu_opens_that(nodes, monkeypatch):
@@ -542,7 +537,7 @@ def test_copied_memory_does_not_meet_a_changed_disk(nodes):
 def test_no_answer_is_no_reason_to_boot(nodes, monkeypatch, verdict):
     monkeypatch.setattr(handover, "SILENCE_S", 0)
     nodes.migrate()
-    nodes.answers[Step.FORWARD] = verdict
+    nodes.answers[Step.CONFIRM] = verdict
     with pytest.raises(OperatorError, match="node 2 has its memory"):
         nodes.start_on(3)
 
@@ -557,7 +552,7 @@ def test_a_receiver_that_was_cut_off_ends_after_the_boot_elsewhere(nodes, monkey
     monkeypatch.setattr(handover, "ABSENCE_S", 0)
     monkeypatch.setattr(handover, "SUPERSEDED_S", 1e-9)
     nodes.migrate()
-    nodes.answers[Step.FORWARD] = Verdict.ABSENT
+    nodes.answers[Step.CONFIRM] = Verdict.ABSENT
     assert not nodes.start_on(3)
     assert not nodes.is_unwanted()
     assert nodes.is_unwanted()

@@ -371,3 +371,25 @@ def test_a_disk_that_was_grown_moves_live(site):
     site.migrate()
     assert site.qemu.wait_for_exit(10)
     site.hosts.resume(site.receiver, site.plan)
+
+
+@pytest.mark.parametrize("has_kvm", [False, True])
+def test_under_kvm_a_guest_that_was_loaded_paused_runs_before_its_next_save(site, monkeypatch, has_kvm):
+    ask = Qemu.ask
+    commands = []
+
+    def with_kvm(qemu, command, *arguments):
+        commands.append(command)
+        return {"enabled": has_kvm} if command == "query-kvm" else ask(qemu, command, *arguments)
+
+    site.boot()
+    site.qemu.ask("stop")
+    monkeypatch.setattr(Qemu, "ask", with_kvm)
+    for _ in range(2):
+        assert "cont" not in commands
+        site.guest.stop(site.qemu, moving=True)
+        site.qemu = site.guest.start(TOKEN)
+        assert site.qemu.status() == "paused"
+    assert commands.count("cont") == has_kvm
+    site.qemu.unpause()
+    site.hosts.counts_on()

@@ -296,33 +296,9 @@ def test_a_failed_attach_keeps_the_memory_and_closes_the_images(hosts):
     attachment.detach(receiver, plan)
     assert not hosts.open_files(receiver)
     other_user.end()
-    moved = hosts.move(receiver)
-    with pytest.raises(QemuError, match="is running"):
-        attachment.detach(moved, plan)
-
-
-@pytest.mark.parametrize("name", ["drive", "blockdev"])
-def test_a_receiver_can_send_its_memory_on_and_still_run_or_save_it(hosts, name):
-    blockdev = "-blockdev file,filename=@/boot.raw,node-name=disk -device virtio-blk-pci,drive=disk"
-    source = hosts.boot(VIRTIO if name == "drive" else blockdev)
-    receiver, plan = hosts.copy(source)
-    source.end()
-
-    def cancel(_):
-        raise Cancelled
-
-    with pytest.raises(Cancelled):
-        hosts.copy(receiver, SLOWLY, cancel)
-    assert receiver.status() == "paused"
-    hosts.copy(receiver)
     hosts.resume(receiver, plan)
-    second, _ = hosts.copy(receiver)
-    receiver.end()
-    third, plan = hosts.copy(second)
-    hosts.resume(third, plan)
-    last, _ = hosts.copy(third)
-    third.end()
-    hosts.save_and_resume(last)
+    with pytest.raises(QemuError, match="is running"):
+        attachment.detach(receiver, plan)
 
 
 @pytest.mark.parametrize("moment", ["handshake", "copying", "switching"])

@@ -24,10 +24,10 @@ calm 11
 """
 
 
-def test_a_third_node_pulls_the_memory_from_a_target_without_the_disk():
+def test_the_memory_waits_on_a_target_without_the_disk():
     outcome = run_seed(1, nodes=(3, 3), faults=preset("migration"), schedule=decode_schedule(NO_DISK))
     assert outcome.violations == []
-    assert outcome.figures == {"boots": 1, "events_releasing": 1, "pulls": 1, "live_moves": 1}
+    assert outcome.figures == {"boots": 1, "events_releasing": 1, "live_moves": 1}
 
 
 def test_consecutive_seeds_schedule_each_event_in_each_phase():

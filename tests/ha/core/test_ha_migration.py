@@ -64,11 +64,11 @@ class Guest(Workload):
         super().start(token)
         self.state = self.after_start
         self.report(pause_s=0.0)
-        for node in self.node.cluster.nodes.values():
-            holder = node.workloads.get(self.name)
-            if holder and holder.transfer.has_receiver and self.state is State.RUNNING:
-                holder.report(has_receiver=False)
-                self.report(pause_s=0.25)
+        guests = [node.workloads.get(self.name) for node in self.node.cluster.nodes.values()]
+        if any(guest and guest is not self and guest.transfer.has_receiver for guest in guests):
+            self.state = State.FAILED
+        elif self.transfer.has_receiver and self.state is State.RUNNING:
+            self.report(has_receiver=False, pause_s=0.25)
 
 
 class Hypervisor(Node):
@@ -433,7 +433,7 @@ def test_a_cluster_shutdown_saves_at_once():
 
 
 @pytest.mark.parametrize("change", ["", "stop", "shutdown", "maintenance"])
-def test_a_target_that_reboots_keeps_the_memory_until_another_node_has_it(change):
+def test_a_target_that_reboots_resumes_the_guest_before_it_goes(change):
     site = copying()
     if change:
         CHANGES[change][0](site)
@@ -441,9 +441,9 @@ def test_a_target_that_reboots_keeps_the_memory_until_another_node_has_it(change
     shutdown = site.nodes[3].runner.shutdown
     assert not shutdown.may_exit
     site.source.complete()
-    assert site.run() in ([1], [2])
+    assert site.run()[0] == 3
     assert not site.guest(3).transfer.has_receiver
-    assert shutdown.may_exit
+    assert site.guest(3).target or site.guest(3).purpose is not None
 
 
 @pytest.mark.parametrize(("term", "limit_s"), [("term", HOLD_S), ("", UNCLAIMED_S)])
@@ -470,38 +470,35 @@ def test_nor_does_a_copy(term, limit_s):
     assert site.source.purpose is Purpose.SHUTDOWN
 
 
+@pytest.mark.parametrize("allow", [(1, 2), ()])
 @pytest.mark.parametrize("cause", ["move", "drain"])
-def test_a_guest_that_its_target_cannot_start_resumes_on_the_source(cause):
-    site = Site(allow=(1, 2))
+def test_a_guest_that_its_target_cannot_start_resumes_there_after_a_repair(cause, allow):
+    site = Site(allow=allow)
     CAUSES[cause](site)
     site.guest(2).after_start = State.FAILED
     site.source.complete()
-    assert site.run() == [2, 2, 1]
+    assert site.run()[:2] == [2, 2]
     site.wait(2 * URGENT_S)
-    site.assert_stays("n2 did not resume it, and it came back after a pause of 0.25 s")
+    assert site.guest(2).transfer.has_receiver
+    site.guest(2).after_start = State.RUNNING
+    site.wait(URGENT_S)
+    assert site.guest(2).state is State.RUNNING
+    assert site.record.migration.ending is Ending.LIVE
 
 
-def test_a_drained_source_finishes_a_slow_resume_although_another_node_becomes_able():
+def test_a_drained_source_boots_a_guest_whose_memory_is_lost_although_another_node_becomes_able():
     site = Site(allow=(1, 2))
     site.drain(1)
     site.guest(2).after_start = State.FAILED
     site.source.after_start = State.STARTING
     site.source.complete()
-    assert site.run() == [2, 2, 1]
+    assert site.run() == [2, 2]
+    site.guest(2).report(has_receiver=False)
+    assert site.run() == [1]
     site.edit(allow=(1, 2, 3))
     assert site.wait(URGENT_S + 2 * READY_S) == []
     assert site.source.state is State.STARTING
     assert site.source.purpose is None
-
-
-def test_a_drained_source_leaves_such_a_guest_to_a_third_node():
-    site = Site()
-    site.drain(1)
-    site.guest(2).after_start = State.FAILED
-    site.source.complete()
-    assert site.run() == [2, 2, 3]
-    assert site.record.migration.ending is Ending.LIVE
-    assert site.record.migration.target == 3
 
 
 def test_a_guest_runs_on_if_its_copy_fails_together_with_the_store():
@@ -582,7 +579,7 @@ def test_no_node_waits_for_a_target_that_is_dead_or_unable(is_dead):
     site.source.complete()
     site.guest(3).problem = "its unit is missing"
     site.nodes[3].has_runner = not is_dead
-    assert site.run() in ([1], [2])
+    assert site.run()[0] in (1, 2)
 
 
 def test_a_target_does_not_claim_beside_a_stray_copy():

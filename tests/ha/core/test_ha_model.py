@@ -261,7 +261,7 @@ def test_a_run_has_failed_unless_it_succeeded_goes_on_or_was_skipped():
     ("whereabouts", "limit_s", "before", "after"),
     [
         (Whereabouts.HERE, 1, Start.ADOPT, Start.ADOPT),
-        (Whereabouts.ELSEWHERE, 1, Start.PULL, Start.PULL),
+        (Whereabouts.ELSEWHERE, 1, Start.FAIL, Start.FAIL),
         (Whereabouts.GONE, 1, Start.BOOT, Start.BOOT),
         (Whereabouts.ABSENT, 5, Start.WAIT, Start.BOOT),
         (Whereabouts.SILENT, 90, Start.WAIT, Start.FAIL),

@@ -1,10 +1,12 @@
 """The receivers of live migration on booted hosts: what they inherit, what they outlast, and where memory goes."""
 
+import re
+import time
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from totemd_lab.booted import NAMES, others
+from totemd_lab.booted import NAMES, ROOT, others
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.migration.hosts import UNIT, GuestHosts
 from totemd_lab.failover.migration.rounds import settle
@@ -102,15 +104,68 @@ def test_a_sandboxed_guest_is_saved_and_resumed(hosts):
     ],
     ids=["no start", "other image", "no attach"],
 )
-def test_the_memory_comes_back_from_a_target_that_cannot_resume(hosts, fault):
+def test_the_memory_waits_on_a_target_that_cannot_resume_until_that_is_repaired(hosts, fault):
     source = settle(hosts)
     target = others(source)[0]
-    before = last_start(hosts, source)
+    before = last_start(hosts, target)
+    refusal = f"journalctl --since=@{int(time.time())} -u {UNIT} | grep 'can continue only on that node'"
     with drop_in(hosts, target, fault):
-        move(hosts, target)
-        assert hosts.wait_for_guest() == source
-    assert last_start(hosts, source) != before
-    assert LIVE in last_start(hosts, source)
+        move(hosts, target, "--no-wait")
+        hosts.wait("another node has tried", lambda: hosts.shell(source, refusal, check=False), 90)
+    hosts.wait("the target tries again", hosts.runs_on, 90)
+    assert hosts.wait_for_guest() == target
+    assert last_start(hosts, target) != before
+    assert LIVE in last_start(hosts, target)
+
+
+def test_a_target_that_shuts_down_after_the_hand_over_resumes_the_guest_and_passes_it_on(hosts):
+    source = settle(hosts)
+    target = others(source)[0]
+    with releasing(hosts, source, target, 5):
+        hosts.node(target).stop()
+    assert hosts.wait_for_guest() != target
+
+
+def test_the_reason_of_a_qemu_that_rejects_the_stream_reaches_the_command(hosts):
+    source = settle(hosts)
+    target = others(source)[0]
+    wrapper = "/usr/local/bin/qemu-system-x86_64"
+    script = '#!/bin/sh\nexec /usr/bin/qemu-system-x86_64 "$@" -m 64M\n'
+    hosts.shell(target, f"cat >{wrapper} && chmod +x {wrapper}", script)
+    try:
+        output = move(hosts, target)
+    finally:
+        hosts.shell(target, f"rm {wrapper}")
+    assert re.search("has not loaded its memory: .*pc.ram", output), output
+    assert hosts.wait_for_guest() == source
+
+
+def test_a_replaced_image_is_critical_and_is_rescued_as_the_manual_says(hosts):
+    def health():
+        return hosts.shell(source, "totemctl health", check=False)
+
+    source = settle(hosts)
+    target = others(source)[0]
+    hosts.shell(source, "cp /lab/shared/vm1.raw /srv/guests/new && mv /srv/guests/new /srv/guests/vm1.raw")
+    hosts.wait("health reports it", lambda: "no longer leads" in health(), 30)
+    assert "CRITICAL" in health()
+    assert "replaced-image:vm1" in hosts.shell(target, "totemctl service status vm1 --json", check=False)
+    assert '"refused"' in move(hosts, target, "--dry-run --json")
+    assert "no longer leads" in move(hosts, target)
+    assert "no longer leads" in hosts.shell(source, f"! totemctl node drain {source} 2>&1", timeout_s=120)
+    hosts.shell(source, f"totemctl node undrain {source}")
+    assert hosts.wait_for_guest() == source
+    assert hosts.reports()[-1].boot == hosts.expected_boot
+
+    section = (ROOT / "docs/virtual-machines.md").read_text().partition("### A replaced image")[2]
+    recipe = re.findall("(?m)^hake# (.*)", section.partition("\n#")[0])
+    descriptor = re.search(r"/proc/\d+/fd/\d+", health())[0]
+    hosts.shell(source, " && ".join(recipe).replace("/proc/PID/fd/N", descriptor), timeout_s=120)
+    # The guest counts its boots on its disk, and the judge verifies its writes.
+    hosts.expected_boot += 1
+    settle(hosts)
+    hosts.wait("the finding has gone", lambda: "no longer leads" not in health(), 30)
+    hosts.connect()
 
 
 def test_a_named_receiver_outlasts_its_runner_and_the_source(hosts):
@@ -152,10 +207,14 @@ def test_without_a_state_directory_a_guest_moves_live_unless_each_node_has_its_o
 
     for name in NAMES:
         hosts.shell(name, "truncate -s 1M /lab/shared/data.raw /opt/data.raw")
+    target = redefine("$a -drive file=/opt/data.raw,format=raw,if=virtio")
+    assert '"refused"' in move(hosts, target, "--dry-run --json")
+    assert "/opt/data.raw is another file" in move(hosts, target, "--save")
+    target = redefine("/data.raw/d")
     target = redefine("/^StateDirectory/d; $a -drive file=/lab/shared/data.raw,format=raw,if=virtio")
     assert "moved live" in move(hosts, target, "--live")
     target = redefine("s,/lab/shared/data,/opt/data,")
     assert "/opt/data.raw is another file" in move(hosts, target, "--dry-run")
     assert "/opt/data.raw is another file" in move(hosts, target)
     assert hosts.wait_for_guest() == target
-    hosts.expected_boot += 3
+    hosts.expected_boot += 5

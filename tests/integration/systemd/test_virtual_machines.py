@@ -370,7 +370,7 @@ BREAKAGES = {
     "other CD": (
         "echo other >>/opt/cd.iso",
         "truncate -s 64k /opt/cd.iso",
-        "/opt/cd.iso is not the image|cd0 has 66048 bytes here",
+        "/opt/cd.iso is another file on the target",
     ),
 }
 

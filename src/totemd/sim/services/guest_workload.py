@@ -154,7 +154,7 @@ class GuestWorkload(SimulatedWorkload):
             mention = machine.note.mention(receiver)
             is_awaited = machine.note.run == machine.run and self._guests.is_in_use(self._name)
             superseded_at = inf if is_awaited else min(superseded_at, now)
-            has_source_left = bool(token) and not self._guests.is_owner(self._name, token)
+            has_source_left = not self._guests.is_owner(self._name, token)
             is_abandoned |= has_source_left or not is_awaited
         superseded_s = max(0.0, now - superseded_at)
         if handover.receiver_ends(
@@ -299,7 +299,7 @@ class GuestWorkload(SimulatedWorkload):
         yield 2 * JOB_S
         if self._sim.now < self._systemd.fails_until:
             raise _Failure("the disk cannot be attached")
-        receiver = yield from self._fetch()
+        receiver = yield from self._find_receiver()
         yield from self._until(may_begin, "the run cannot be recorded")
         if machine.run != previous or (receiver and not self._responds(receiver)):
             raise _Failure("the state cannot be used")
@@ -328,7 +328,7 @@ class GuestWorkload(SimulatedWorkload):
             return Whereabouts.GONE
         return Whereabouts.HERE if holder.nodeid == self._nodeid else Whereabouts.ELSEWHERE
 
-    def _fetch(self) -> Steps[Qemu | None]:
+    def _find_receiver(self) -> Steps[Qemu | None]:
         """Return the receiver on this host that has the guest's state, or None if no receiver has it."""
         known = None
         known_since = 0.0
@@ -343,10 +343,6 @@ class GuestWorkload(SimulatedWorkload):
                 case Start.BOOT:
                     return None
                 case Start.FAIL:
-                    raise _Failure("the node with the memory does not answer")
-                case Start.PULL:
-                    receiver = yield from self._copy(holder, self._nodeid, 0, lambda _: None)
-                    yield from self._name_receiver(holder, receiver)
-                    self._guests.counts["pulls"] += 1
+                    raise _Failure("another node has the memory, or does not answer")
             yield from self._until(lambda: self._guests.has_store(self._nodeid), "the note cannot be read")
         return None

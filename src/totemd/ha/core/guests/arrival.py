@@ -25,12 +25,6 @@ def resuming(migration: Migration) -> Migration:
     return replace(migration, progress=replace(migration.progress, phase=Phase.RESUMING))
 
 
-def _has_rescuer(situation: Situation, placement: Placement) -> bool:
-    """Return whether a host that stays up may run the service."""
-    staying = placement.sightings.fitness.keys() - situation.going_hosts
-    return any(placement.eligibility.is_allowed(nodeid) for nodeid in staying)
-
-
 class Arrival:
     """One node's part in a migration that another tenure has begun."""
 
@@ -44,6 +38,8 @@ class Arrival:
         """What this node records as the owner, until it begins a move of its own."""
         self.is_urgent = False
         """Whether the guests must continue here, even if the service is then to stop or to move on."""
+        self.is_passing_through = False
+        """Whether they resume on a host that is leaving, so that maintenance must not keep them here."""
         self.holds_memory = False
         """Whether a runner that is leaving must stay for its receiver."""
         self._result: Migration | None = None
@@ -61,13 +57,7 @@ class Arrival:
         if not (has_resumed or copy.workload.state is State.RUNNING):
             return
         is_back = self.migration.source == self._me.nodeid
-        if transfer.pause_s and is_back:
-            target = self._host.label(self.migration.target)
-            cause = f"{target} did not resume it, and it came back after a pause of {transfer.pause_s:.2f} s"
-            self._result = replace(
-                self.migration, ending=Ending.STAYED, pause_s=transfer.pause_s, reason=cause, save_may_help=True
-            )
-        elif transfer.pause_s:
+        if transfer.pause_s:
             self._result = replace(self.migration, target=self._me.nodeid, ending=Ending.LIVE, pause_s=transfer.pause_s)
             self._result = replace(self._result, durations=transfer.durations)
             if phases := transfer.durations.describe():
@@ -82,6 +72,7 @@ class Arrival:
     def end_stay(self) -> None:
         """Take note that the service is not this host's."""
         self._result = None
+        self.is_passing_through = False
 
     def review(self, situation: Situation, placement: Placement, stored: OwnerRecord | None, *, is_able: bool) -> None:
         """Update the attributes. `stored` is the owner record, unless that describes this owner's own move."""
@@ -91,11 +82,12 @@ class Arrival:
 
         self._released.run_if(is_under_way and stored is not None and stored.migration == self.migration)
         is_target = has_receiver and self.migration.target == self._me.nodeid
-        is_resuming = is_target or self._copy.state is State.STARTING or self._must_rescue(situation, placement)
+        is_resuming = is_target or self._copy.state is State.STARTING
         is_due = is_resuming and not self._released.reached(URGENT_S)
-        is_last_resort = is_target and not _has_rescuer(situation, placement)
-        can_start = is_able and (is_last_resort or self._me.nodeid not in situation.going_hosts)
+        # The memory can continue only where it is, so a target resumes it even during its host's shutdown.
+        can_start = is_able and (is_target or self._me.nodeid not in situation.going_hosts)
         self.is_urgent = is_under_way and can_start and (is_due or self._must_take_back(situation, placement))
+        self.is_passing_through |= self.is_urgent and situation.leaving is not None
 
         would_abandon = has_receiver and situation.leaving is not None
         is_in_use = is_under_way and placement.standing.host and situation.lease.quorate
@@ -104,18 +96,11 @@ class Arrival:
         has_waited = self._leaving.reached(HOLD_S) or self._unclaimed.reached(UNCLAIMED_S)
         self.holds_memory = has_receiver and not has_waited
 
-    def _must_rescue(self, situation: Situation, placement: Placement) -> bool:
-        """Return whether the memory would go down with the target's host, because no node would claim as usual."""
-        report = placement.sightings.fitness.get(self.migration.target)
-        if not (report and report.has_receiver and self.migration.target in situation.going_hosts):
-            return False
-        definition = placement.definition
-        is_held_back = situation.is_ending or situation.maintenance or definition.maintenance
-        is_unclaimed = is_held_back or not (definition.started and placement.eligibility.candidates)
-        return is_unclaimed and placement.eligibility.is_allowed(self._me.nodeid) and not placement.eligibility.pins
-
     def _must_take_back(self, situation: Situation, placement: Placement) -> bool:
-        """Return whether this is a drained source, without which the guests would stay paused."""
+        """Return whether this is a drained source, without which guests that have lost their memory stay down."""
+        target = placement.sightings.fitness.get(self.migration.target)
+        if target and target.has_receiver:
+            return False
         nodeid = self._me.nodeid
         definition = placement.definition
         if (

@@ -44,7 +44,6 @@ class Start(Enum):
     """What a start does about a named receiver."""
 
     ADOPT = "adopt"
-    PULL = "pull"
     BOOT = "boot"
     WAIT = "wait"
     FAIL = "fail"
@@ -66,7 +65,8 @@ def choose_start(whereabouts: Whereabouts, waited_s: float) -> Start:
         case Whereabouts.HERE:
             return Start.ADOPT
         case Whereabouts.ELSEWHERE:
-            return Start.PULL
+            # A QEMU that has never run the guest would pass on a wrong clock (MIG-13).
+            return Start.FAIL
         case Whereabouts.GONE:
             return Start.BOOT
         case Whereabouts.ABSENT:

@@ -205,7 +205,7 @@ class Context:
 
     def in_maintenance(self, situation: Situation) -> bool:
         """Return whether maintenance is in force. It waits for guests that are between two nodes."""
-        is_between_nodes = self.must_continue or self.departure.delays_maintenance
+        is_between_nodes = self.must_continue or self.departure.delays_maintenance or self.arrival.is_passing_through
         return (situation.maintenance or self.definition.maintenance) and not is_between_nodes
 
     def operates(self, situation: Situation) -> bool:

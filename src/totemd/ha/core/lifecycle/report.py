@@ -7,7 +7,7 @@ from totemd.ha.core.model.conditions import Condition, Effect, bar_among
 from totemd.ha.core.model.entries import with_findings
 from totemd.ha.core.model.observation import Ability, Observation, combine, unlikely
 from totemd.ha.core.model.reports import Fitness
-from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, KEPT_UNIT, UNOBSERVED
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, KEPT_UNIT, LEAVING, UNOBSERVED
 from totemd.ha.core.placing.risks import accepts_second_copy, is_lifted_by_fencing
 from totemd.ownership.states import State
 
@@ -118,7 +118,7 @@ def _conditions(context: Context, situation: Situation, seen: Observation) -> li
     """Return the runner's conditions and the host's. Of two equal bars, the earlier is the node's problem."""
     conditions = []
     if situation.leaving:
-        conditions.append(Condition("leaving", "", situation.leaving.reason, Effect.BARS))
+        conditions.append(Condition(LEAVING, "", situation.leaving.reason, Effect.BARS))
     if bar := _own_bar(context):
         conditions.append(bar)
     if doubt := _doubt(context):

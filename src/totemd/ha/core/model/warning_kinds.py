@@ -61,6 +61,7 @@ UNWATCHED: Final = "unwatched"
 # The kinds that concern a service as a whole, and so are no warnings.
 UNFIT: Final = "unfit"
 """A part objects to a start, or a report of release 0.5.0 does not say what does."""
+LEAVING: Final = "leaving"
 NOT_EXAMINED: Final = "not-examined"
 KEPT_UNIT: Final = "kept-unit"
 """A unit of the service has yet to stop here as a part of another one."""

@@ -9,6 +9,7 @@ from totemd.ha.core.model.conditions import bar_among
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.warning_kinds import LEAVING
 from totemd.ha.core.placing.eligibility import Eligibility
 from totemd.ha.core.placing.predecessors import find_predecessors, has_heedless_runners
 from totemd.ha.core.placing.sightings import Sightings
@@ -77,10 +78,16 @@ class Placement:
             return 0
         target = record.migration.target
         fitness = self.sightings.fitness.get(target)
-        if record.owner.nodeid != record.migration.source or fitness is None or bar_among(fitness.conditions):
+        if fitness is None:
             return 0
-        would_claim = fitness.has_receiver or target in self.eligibility.candidates
-        return target if would_claim else 0
+        # A runner that is leaving still resumes what it has received.
+        if bar_among(one for one in fitness.conditions if not (fitness.has_receiver and one.kind == LEAVING)):
+            return 0
+        is_candidate = target in self.eligibility.candidates
+        if record.owner.nodeid == record.migration.source:
+            return target if fitness.has_receiver or is_candidate else 0
+        # After failed starts, the memory is still of use only there.
+        return target if fitness.has_receiver and is_candidate else 0
 
     def _will_be_free(self, is_drained: bool) -> bool:
         standing = self.standing

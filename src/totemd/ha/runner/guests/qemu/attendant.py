@@ -25,6 +25,7 @@ from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
+    complaints,
     custody,
     diskless,
     emulation,
@@ -315,6 +316,8 @@ async def answer(attendant: Attendant | None, order: Order) -> Reply:
     try:
         if order.step in (Step.CONFIRM, Step.FORWARD):
             return await reception.relay(order)
+        if order.step is Step.EXPLAIN:
+            return Reply(cause=await in_thread(complaints.read, order.guest, order.ident, abandon_on_cancel=True))
         if order.step in (Step.LOOK, Step.OPEN) and attendant:
             return await attendant.receive(order)
     except Immovable as error:

@@ -22,18 +22,17 @@ from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu import (
     attachment,
     channel,
+    complaints,
     diskless,
     head_start,
-    orders,
     receiver_unit,
     runs,
     runtime,
     transfer,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable, Layout, Plan
-from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict
+from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, KeyShare, Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
-from totemd.ha.runner.guests.qemu.sending import Handover
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.host.service_manager import notify_service_manager
@@ -45,6 +44,7 @@ LOOK_S: Final = 0.5
 CONNECT_S: Final = 10.0
 """How long the keeper waits for its first order, and then for the stream."""
 STORE_S: Final = 3.0
+STAYS: Final = "the guest can continue only on that node"
 
 
 @record
@@ -98,7 +98,7 @@ def main(name: str, start: Callable[[], object]) -> None:
         door.listen()
         notify_service_manager("READY=1")
         os.environ.pop("NOTIFY_SOCKET", None)
-        keeper = Keeper(name, files, orders.ask)
+        keeper = Keeper(name, files)
         if not is_successor or keeper.take_over():
             keeper.serve(door)
 
@@ -110,10 +110,9 @@ class Keeper:
     _assignment: Assignment
     _plan: Plan
 
-    def __init__(self, name: str, files: Files, ask: Ask) -> None:
+    def __init__(self, name: str, files: Files) -> None:
         self._name = name
         self._files = files
-        self._ask = ask
         self._directory = runtime.receiver_directory(name)
         self._pid = 0
         self._arrival: Arrival | None = None
@@ -128,9 +127,6 @@ class Keeper:
                 return False
             self._opening = self._arrival.opening
             self._pid = runtime.read_pid(self._directory)
-            # That keeper may have been passing the memory on.
-            with suppress(OSError), closing(Qemu(self._directory, self._pid)) as qemu:
-                transfer.abort(qemu)
         return True
 
     def serve(self, door: socket.socket) -> None:
@@ -173,10 +169,8 @@ class Keeper:
         elif order.step is Step.CONFIRM:
             self._confirm(order)
             asker.send(encode(Reply()))
-        # An order that has waited behind another may have lost its asker.
-        elif order.step is Step.FORWARD and not select.select([asker], [], [], 0)[0]:
-            self._forward(order)
-            asker.send(encode(Reply()))
+        else:
+            raise OperatorError(STAYS)
 
     def _open(self, order: Order, asker: socket.socket) -> None:
         assignment = decode(Assignment, (self._directory / "assignment").read_bytes())
@@ -195,6 +189,7 @@ class Keeper:
                     raise Immovable("its QEMU is older")
                 offer = Reply(Verdict.DONE, "", assignment.address, listener.port, share.public_key, time.monotonic())
                 asker.send(encode(offer))
+                print(complaints.heading(order.ident), flush=True)
                 transfer.receive(qemu, listener.accept(key, CONNECT_S), key)
         except QemuError:
             # A QEMU that was killed or is silent may work next time, so the guest stays instead of being saved.
@@ -222,22 +217,6 @@ class Keeper:
         # The sender relies on this receiver from now on, however long it takes to name it.
         self._overdue_at = inf
 
-    def _forward(self, order: Order) -> None:
-        note, version = runs.read_note(self._files, self._name)
-        if self._arrival is None or note.mention(order.ident) is not Mention.NAMED:
-            raise OperatorError("its receiver does not have the guest's state")
-        handover = Handover(self._files, self._ask, self._opening.service, self._name, order.asker)
-        handover.invite(note, version)
-        try:
-            with closing(Qemu(self._directory, self._pid)) as qemu:
-                handover.copy(qemu, self._opening.qemu_version, self._opening.digest, 0, lambda _: None)
-            handover.confirm(self._arrival.paused_at, ANSWER_S)
-            handover.name(note)
-        except BaseException:
-            handover.withdraw(note)
-            raise
-        self._pid = 0
-
     def is_unwanted(self) -> bool:
         """Look at the shared files, and decide whether the receiver ends."""
         order = self._opening
@@ -246,7 +225,7 @@ class Keeper:
         is_abandoned = now >= self._overdue_at
         with suppress(TotemdClientError, OperatorError, MemoryError):
             # The owner comes first, because the source names the receiver before it releases the service.
-            has_source_left = bool(order.token) and not runs.is_owner(self._files, order.service, order.token)
+            has_source_left = not runs.is_owner(self._files, order.service, order.token)
             note, _ = runs.read_note(self._files, self._name)
             is_awaited = runs.is_latest(self._files, self._name, note.run) and runs.has_service(
                 self._files, order.service

@@ -249,7 +249,7 @@ class Guest:
             return runs.latest(self._files, self._name, self._service, token)[0]
 
         if note.holder.ident:
-            note, arrival = resumption.fetch(self._name, self._service, note, self._ask, read_note, loans)
+            note, arrival = resumption.find_receiver(self._name, self._service, note, self._ask, read_note, loans)
             return InReceiver(self._files, self._name, self._directory, note, arrival)
         header = self._find_state(wanted, self._state(wanted, note.run), note)
         return InFile(self._files, self._name, self._directory, wanted, header)
@@ -359,7 +359,8 @@ class Guest:
                     raise OperatorError(barrier.cause)
                 if obstacle := self.why_not_live(qemu, guest) or (barrier and barrier.cause):
                     raise Immovable(obstacle)
-                self._hand_over(qemu, guest, held, token, source, target, report)
+                handover = sending.Handover(self._files, self._ask, self._service, self._name, target, began_at)
+                self._hand_over(qemu, guest, held, handover, token, source, report)
         except Replaced as error:
             raise Immovable(str(error)) from None
         lines = [*jobs.cancelled(self._name, self._directory), f"{self._name} has copied its memory to node {target}"]
@@ -376,9 +377,9 @@ class Guest:
         qemu: Qemu,
         guest: Running,
         held: Held,
+        handover: sending.Handover,
         token: int,
         source: NodeId,
-        target: NodeId,
         report: Callable[[Progress], None],
     ) -> None:
         def follow(copied: transfer.Progress) -> None:
@@ -409,14 +410,18 @@ class Guest:
         _, version = runs.read_note(self._files, self._name)
         if not runs.is_latest(self._files, self._name, started.run):
             raise Immovable(f"{definition.path_of('run', self._name)} has changed since its start")
-        handover = sending.Handover(self._files, self._ask, self._service, self._name, target, began_at)
         runtime.commit(self._directory, Commitment.COPYING)
         custody.guard(qemu, held)
         handover.invite(Note(started.run), version)
-        paused_at = handover.copy(qemu, qemu.version(), digest, token, follow)
-        qemu.silence_s = orders.CONFIRM_S
-        header = encode(describe()).decode().rstrip()
-        handover.confirm(paused_at)
+        try:
+            paused_at = handover.copy(qemu, qemu.version(), digest, token, follow)
+            qemu.silence_s = orders.CONFIRM_S
+            header = encode(describe()).decode().rstrip()
+            handover.confirm(paused_at)
+        except (transfer.Broken, sending.Unconfirmed) as error:
+            # The guest does not wait for the explanation.
+            sending.recover(self._files, self._name, self._directory, qemu)
+            raise OperatorError(handover.explain() or str(error)) from None
         runtime.commit(self._directory, Commitment.NAMING)
         self._check_unchanged(qemu, opened, held)
         handover.name(Note(started.run, header=header, source=source))
@@ -523,6 +528,7 @@ class Guest:
             )
             # The temporary image of snapshot=on is gone already, and fails here.
             can_expire = not all(disk.stamp for disk in describe(paused=was_paused).disks)
+            qemu.set_kvm_clock()
             custody.guard(qemu, held)
             with closing(qemu.save()) as chunks:
                 saved.write(held.watching(chunks))

@@ -29,7 +29,9 @@ class Step(StrEnum):
     CONFIRM = "confirm"
     """Say that all memory has arrived."""
     FORWARD = "forward"
-    """Hand the memory over to the asking node."""
+    """Release 0.5.0 asks for the memory with this. It is refused (MIG-13)."""
+    EXPLAIN = "explain"
+    """Say why the receiver's QEMU has exited. Release 0.5.0 does not know this."""
 
 
 class Verdict(StrEnum):
@@ -53,7 +55,7 @@ class Order:
     asker: NodeId = 0
     """The answering runner sets it."""
     token: int = 0
-    """For OPEN, the source's fencing token; 0 if the memory comes from another receiver."""
+    """For OPEN, the source's fencing token."""
     digest: str = ""
     qemu_version: tuple[int, ...] = ()
     layout: str = ""

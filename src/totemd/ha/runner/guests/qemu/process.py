@@ -224,6 +224,13 @@ class Qemu:
                 yield chunk
         self._check_migration()
 
+    def set_kvm_clock(self) -> None:
+        """Let a paused guest run for an instant if it may not have since it was loaded, before a `save` (MIG-13)."""
+        is_loaded = self.ask("query-migrate").get("status") == "completed"
+        if is_loaded and self.status() == "paused" and self.ask("query-kvm")["enabled"]:
+            self.unpause()
+            self.ask("stop")
+
     def load(self, chunks: Iterable[bytes], *, stays_paused: bool) -> None:
         """Load what `save` has yielded. The disks are untouched until `unpause`, unless none is to follow."""
         self.configure_migration(() if stays_paused else ("late-block-activate",))

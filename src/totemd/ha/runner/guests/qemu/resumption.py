@@ -13,7 +13,7 @@ from totemd.documents import decode, encode
 from totemd.ha.core.guests.handover import Start, Whereabouts, choose_start
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import attachment, receiver_unit, runs, runtime
-from totemd.ha.runner.guests.qemu.keeper import Arrival, read_arrival
+from totemd.ha.runner.guests.qemu.keeper import STAYS, Arrival, read_arrival
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, Ask, Order, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Note, Run
@@ -24,7 +24,6 @@ from totemd.host.resources import read_boot_id
 from totemd.record import replace
 
 RETRY_S: Final = 0.2
-PULLS_MAX: Final = 3
 KEEPER_EXIT_S: Final = 2.0
 _POLL_S: Final = 0.01
 
@@ -151,25 +150,8 @@ class InReceiver:
                 qemu.lend(())
                 attachment.detach(qemu, self._arrival.plan)
                 receiver_unit.take_back(self._name, pids)
-                self._save_at_source(qemu)
                 return
         qemu.end()
-
-    def _save_at_source(self, qemu: Qemu) -> None:
-        """Turn the memory into a saved state, once it has come back and even its source cannot use it as it is."""
-        if self._note.holder.nodeid != self._note.source or not self.settings.state_directory:
-            return
-        saved = StateFile(Path(self.settings.state_directory), self._name, self._note.run)
-        try:
-            with closing(qemu.save()) as chunks:
-                saved.write(chunks)
-            saved_at = int(time.time() - self._pause_s())
-            saved.seal(replace(self.header, size=saved.size, checksum=saved.checksum, saved_at=saved_at))
-        except OSError:
-            saved.abandon()
-            return
-        with suppress(OSError):
-            publish(self._files, self._name, saved, Note(self._note.run))
 
     def load(self, qemu: Qemu) -> None:
         """It has the memory already."""
@@ -197,18 +179,18 @@ class InReceiver:
         return f"from its copied memory, after a pause of {pause_s:.2f} s"
 
 
-def fetch(
+def find_receiver(
     name: str, service: str, note: Note, ask: Ask, read_note: Callable[[], Note], loans: ExitStack
 ) -> tuple[Note, Arrival]:
-    """Bring the memory that the note names to this host, and borrow its receiver until `loans` is closed.
+    """Borrow the receiver that the note names until `loans` is closed.
 
-    Raise Obsolete if it is lost, or else OperatorError or OSError.
+    Raise Obsolete if it is lost, Unusable if it may be on another node, or else OperatorError or OSError.
     """
     known = None
     known_since = time.monotonic()
-    failed_pulls = 0
     while True:
-        order = Order(Step.FORWARD, service, name, note.holder.ident)
+        # A named receiver has confirmed already, so this only asks whether it exists.
+        order = Order(Step.CONFIRM, service, name, note.holder.ident)
         if arrival := _borrow(order, loans):
             return note, arrival
         reply = ask(note.holder.nodeid, order, ANSWER_S)
@@ -221,17 +203,14 @@ def fetch(
         if note.holder != asked.holder:
             continue
         whereabouts = _WHEREABOUTS.get(reply.verdict, Whereabouts.ELSEWHERE)
-        # A copy can take longer than a question may.
-        is_copying = whereabouts is Whereabouts.SILENT and runtime.receiver_directory(name).exists()
-        if whereabouts is not known or is_copying:
+        if whereabouts is not known:
             known = whereabouts
             known_since = time.monotonic()
         choice = choose_start(whereabouts, answered_at - known_since)
-        failed_pulls += choice is Start.PULL
         if choice is Start.BOOT:
             raise Obsolete(f"its memory was on node {note.holder.nodeid}, and {reply.cause}")
-        if choice is Start.FAIL or failed_pulls == PULLS_MAX:
-            raise Unusable(f"node {note.holder.nodeid} has its memory, and does not pass it on: {reply.cause}")
+        if choice is Start.FAIL:
+            raise Unusable(f"node {note.holder.nodeid} has its memory, and {reply.cause or STAYS}")
         time.sleep(RETRY_S)
 
 

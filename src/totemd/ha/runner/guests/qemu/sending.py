@@ -1,15 +1,10 @@
-"""Hands a guest's memory over to a receiver on another node, or takes that back, by `ha.core.guests.handover`.
-
-The sender is the guest's QEMU, or a receiver whose node cannot resume the guest.
-"""
+"""Hands a guest's memory over to a receiver on another node, or takes that back, by `ha.core.guests.handover`."""
 
 import secrets
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
-from totemd.client import TotemdClientError
 from totemd.client._files import Files
 from totemd.documents import encode
 from totemd.errors import OperatorError
@@ -22,6 +17,10 @@ from totemd.ha.runner.guests.qemu.runs import Holder, Note
 from totemd.ids import NodeId
 from totemd.ownership.migration import Durations
 from totemd.record import replace
+
+
+class Unconfirmed(OperatorError):
+    """The target does not say that all memory has arrived."""
 
 
 class Handover:
@@ -75,12 +74,13 @@ class Handover:
         self._durations = Durations(prepared_at - self._began_at, max(0.0, paused_at - prepared_at))
         return paused_at
 
-    def confirm(self, paused_at: float, timeout_s: float = CONFIRM_S) -> None:
+    def confirm(self, paused_at: float) -> None:
         """Make sure that the receiver has loaded the memory, and that the target's runner is there to use it."""
         paused_at += self._clock_offset_s
-        self._require(
-            replace(self._order, step=Step.CONFIRM, paused_at=paused_at, durations=self._durations), timeout_s
-        )
+        order = replace(self._order, step=Step.CONFIRM, paused_at=paused_at, durations=self._durations)
+        reply = self._ask(self._target, order, CONFIRM_S)
+        if reply.verdict is not Verdict.DONE:
+            raise Unconfirmed(f"the target has failed: {reply.cause}")
 
     def name(self, note: Note) -> None:
         """Make the receiver's memory the state of the note's run."""
@@ -89,10 +89,11 @@ class Handover:
         named = replace(note, state=place, invited="", holder=Holder(self._target, self._order.ident))
         runs.swap_note(self._files, self._order.guest, named, self._version)
 
-    def withdraw(self, note: Note) -> None:
-        """Try to take the invitation back, which ends the receiver. This has no effect after `name`."""
-        with suppress(TotemdClientError):
-            runs.swap_note(self._files, self._order.guest, replace(note, invited=""), self._version)
+    def explain(self) -> str:
+        """Return why the receiver has rejected the memory, or ""."""
+        reply = self._ask(self._target, replace(self._order, step=Step.EXPLAIN), CONFIRM_S)
+        is_known = reply.verdict is Verdict.DONE and reply.cause
+        return f"the target's QEMU has not loaded its memory: {reply.cause}" if is_known else ""
 
     def _require(self, order: Order, timeout_s: float) -> Reply:
         reply = self._ask(self._target, order, timeout_s)

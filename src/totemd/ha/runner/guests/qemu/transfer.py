@@ -43,6 +43,10 @@ _EMULATION_FIXED_IN: Final = (9, 0)
 _BITMAP_WORD_BYTES: Final = 64 * 4096
 
 
+class Broken(QemuError):
+    """The stream has ended early. Only the receiver knows whether it has rejected it."""
+
+
 class TimeLimit(QemuError):
     """The copy was given up, because it took too long."""
 
@@ -109,7 +113,7 @@ def receive(qemu: Qemu, connection: socket.socket, key: bytes) -> None:
     """Let an incoming QEMU load the memory, and close `connection`. QEMU exits if the copy fails."""
     with connection:
         capabilities = []
-        # QEMU aborts if it sends its memory on while its nodes are inactive, so placeholders are activated at once.
+        # Placeholders are activated at once, so that they are like the images that replace them.
         if attachment.has_images(qemu):
             capabilities.append("late-block-activate")
         (qemu.directory / "dh-params.pem").write_text(_FFDHE2048)
@@ -264,7 +268,7 @@ class _Copy:
         if result["status"] == "cancelled":
             raise QemuError("the copy was cancelled through QEMU's monitor")
         if result["status"] != "completed":
-            raise QemuError(f"the copy has failed: {result.get('error-desc', 'QEMU gives no reason')}")
+            raise Broken(f"the copy has failed: {result.get('error-desc', 'QEMU gives no reason')}")
         _wait_for_run_state(self._qemu)
         self._wait_for_receiver()
         return Sent(self._paused_at, result["ram"]["transferred"])
