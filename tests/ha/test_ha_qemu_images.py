@@ -42,6 +42,7 @@ class Site:
     get = World.get
     request = 1
     started_since = 0
+    discarded = ()
     token = TOKEN
 
     def __init__(self, hosts, files, monkeypatch):  # noqa: F811
