@@ -45,6 +45,10 @@ class Held:
             if now.is_replaced or now.identity != before.identity:
                 raise Replaced(before.replacement)
 
+    def are_in_place(self) -> bool:
+        """Like `check`, once QEMU has ended. Raises OSError."""
+        return all(open_files.identify(file.image.path) == file.identity for file in self.files)
+
     def watching(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Pass a saved state on, and `check` meanwhile. Before its end, the guest can still continue."""
         due_at = 0.0

@@ -546,9 +546,10 @@ class Guest:
             saved.abandon()
             return f"the save in {saved.path.parent} has failed: {error}"
         qemu.end()
-        # QEMU may write to an image as it closes it.
+        # QEMU may write to an image as it closes it. A rename gives the old and the new file the same time.
         with suppress(OSError):
-            saved.seal(describe(paused=was_paused, clocks=clocks))
+            if held.are_in_place():
+                saved.seal(describe(paused=was_paused, clocks=clocks))
         resumption.publish(self._files, self._name, saved, note)
         self._log(f"{self._name} is saved in {saved.path} ({saved.size / 2**20:.1f} MiB)")
         return ""
