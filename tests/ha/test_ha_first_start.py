@@ -135,6 +135,17 @@ def test_after_an_interrupted_start_all_that_a_boot_starts_is_suspected(host, le
         assert report_of(supervised) == ManagedUnit(UNIT, lifts_pin=True)
 
 
+def test_unrelated_suspects_are_listed_without_a_setting_that_would_stop_them_all(host):
+    host.run("web", EARLIER)
+    host.run("bystander", EARLIER)
+    supervised = host.manage(unit_of(WRAPPER))
+    supervised.recall((), [UNIT], has_run=True)
+    begin(supervised)
+    warnings = warnings_of(supervised)
+    assert warnings.endswith("only its own among: docker:bystander, docker:web")
+    assert "--payload docker:" not in warnings
+
+
 def test_a_pinned_unit_whose_script_is_not_mounted_yet_casts_no_suspicion_on_a_bystander(host):
     host.run("bystander", EARLIER)
     supervised = host.manage(unit_of(f"sh {host.root}/disk/start", ExecStop="docker stop web", **ONESHOT))

@@ -38,10 +38,18 @@ def about_unconfirmed(guest: Guest) -> str:
 
 
 def _about_suspects(suspects: Collection[PayloadName], confirmed: Collection[PayloadName]) -> str:
-    # The setting replaces all that is confirmed.
-    options = " ".join(f"--payload {shlex.quote(text)}" for text in sorted(map(str, {*suspects, *confirmed})))
     listed = ", ".join(sorted(map(str, suspects)))
-    return f"totemd cannot confirm that it starts {listed}; if it does, set {options}"
+    # The services of one compose project belong together.
+    if len({(name.kind, name.name) for name in suspects}) == 1:
+        # The setting replaces all that is confirmed.
+        return f"totemd cannot confirm that it starts {listed}; if it does, set {_options({*suspects, *confirmed})}"
+    # A line to paste would get somebody else's container stopped on the other nodes.
+    advice = f"set {_options(confirmed)}, and add" if confirmed else "set"
+    return f"totemd cannot confirm what it starts; {advice} --payload for only its own among: {listed}"
+
+
+def _options(names: Collection[PayloadName]) -> str:
+    return " ".join(f"--payload {shlex.quote(text)}" for text in sorted(map(str, names)))
 
 
 def doubt_about_unit(case: Case, suspected: Collection[PayloadName], confirmed: Collection[PayloadName]) -> str:

@@ -21,6 +21,7 @@ from totemd_lab.waiting import wait_until
 
 INTERVAL_S = 0.1
 PATIENCE_S = 60.0
+_PAYLOAD = r"[a-z]+:[\w./-]*\w"
 POLL_S = 1.5
 """Each look at the status starts a command."""
 BYSTANDER = "bystander "
@@ -55,11 +56,17 @@ def ready_nodes(status: dict[str, Any]) -> list[str]:
     return [node["name"] for node in standbys if node.get("ready", not node["problem"])]
 
 
-def advised_payloads(status: dict[str, Any]) -> list[str]:
-    """Return the values of `--payload` that the warnings `unguarded:UNIT` print."""
+def advised_payloads(status: dict[str, Any], own: str) -> list[str]:
+    """Return the values of `--payload` that the warnings `unguarded:UNIT` print.
+
+    Where they offer a choice, take what belongs to the payload `own`, as its administrator would.
+    """
     warnings = [warning for node in status.get("nodes", ()) for warning in node.get("warnings", ())]
     text = " ".join(warning["text"] for warning in warnings if warning["id"].startswith("unguarded:"))
-    return sorted(set(re.findall(r"--payload ([a-z]+:[\w./-]*\w)", text)))
+    advised = set(re.findall(rf"--payload ({_PAYLOAD})", text))
+    for choice in re.findall(rf"among: ({_PAYLOAD}(?:, {_PAYLOAD})*)", text):
+        advised.update(name for name in choice.split(", ") if own in (name, name.partition("/")[0]))
+    return sorted(advised)
 
 
 def _labels(processes: Iterable[str]) -> Counter[str]:
@@ -84,6 +91,7 @@ class HostJudge:
         self._tally = tally
         self._patience_s = patience_s
         self._judged = 0
+        self._own_payload = ""
         self._absent = ""
         """The host that need not answer, nor be ready."""
         self._faulty = ""
@@ -268,16 +276,17 @@ class HostJudge:
         self.wait("not running", self._unsettled)
 
     @contextmanager
-    def pin_allowed(self) -> Iterator[None]:
+    def pin_allowed(self, own: str = "") -> Iterator[None]:
         """Let totemd keep the service on its node, provided that it prints the setting which frees it."""
         self._may_be_pinned = True
+        self._own_payload = own
         try:
             yield
         finally:
             self._may_be_pinned = False
 
     def _advice(self, status: dict[str, Any]) -> list[str]:
-        return advised_payloads(status) if self._may_be_pinned and status.get("no_takeover") else []
+        return advised_payloads(status, self._own_payload) if self._may_be_pinned and status.get("no_takeover") else []
 
     def await_verdict(self) -> list[str]:
         """Wait until the service is free to move, or is pinned with advice. Return the advised payloads."""

@@ -98,7 +98,7 @@ class Episode:
         if not (was_interrupted or self._may_be_pinned(latecomer)):
             self._judge.settle()
             return
-        with self._judge.pin_allowed():
+        with self._judge.pin_allowed(self._workload.payload):
             self._judge.settle()
             self._judge.watch(_AUTOSTART_S)
             advised = self._judge.await_verdict()
@@ -166,7 +166,7 @@ class Episode:
         self._add("--no-wait")
         if not wait_until(self._judge.hosts, PATIENCE_S):
             raise Violation("not running", f"{self._workload.name} does not start")
-        with self._judge.pin_allowed():
+        with self._judge.pin_allowed(self._workload.payload):
             self._outage(self._judge.hosts()[0])
         # A payload that the boot has started ran before its unit, and cannot be confirmed.
         self._settle_and_unpin(was_interrupted=True)
