@@ -76,6 +76,12 @@ class Model:
     def end_loan(self):
         assert self.state == "running"
 
+    def sharing_drives(self):
+        return set()
+
+    def networks(self):
+        return ""
+
     def devices(self):
         return (self.plugged,)
 
@@ -145,6 +151,7 @@ class World:
         self.version, self.rejects, self.token, self.disk_name = (7, 2), False, TOKEN, str(self.disk)
         self.durable_names, self.durable_data, self.backups = {}, {}, {}
         self.put = files.put
+        self.list = files.list
         files.make_directory("/guests", may_exist=True)
         files.put(RUN, b"")
         self.define()

@@ -22,6 +22,8 @@ from typing import Final
 
 from totemd.ha.mounts.table import mount_point
 
+HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
+"""A random id of this host. /etc/machine-id would not do: hosts that were cloned from one image often share it."""
 RUN: Final = Path("/run/totemd-services")
 LEAVE_REASON: Final = RUN / "leave-reason"
 """Whoever stops the runner may say why here, in a clause that follows "because"."""

@@ -352,6 +352,11 @@ RULES: Final = {
         "correct DRBD's files there; `{command}` checks their syntax",
         "drbdadm dump all",
     ),
+    "services.shared": Rule(
+        "service {service} on {nodes} may damage another guest: {text}",
+        "stop the guest that should not have it; for this one, run `{command}`",
+        "totemctl service stop {service}",
+    ),
     "services.paused": Rule(
         "service {service} does not work on {nodes}: {text}",
         "remove the cause; if the guest cannot continue, run `{command}`, which loses its memory",

@@ -37,6 +37,7 @@ from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
 from totemd.ha.fencing.agent import call_stored
+from totemd.ha.host_files import HOST_ID as HOST_ID
 from totemd.ha.logs import bounded
 from totemd.ha.node_names import NodeNames
 from totemd.ha.runner import review
@@ -70,9 +71,6 @@ from totemd.ids import NodeId
 from totemd.ownership.rules import Contender, Done, LeaseState
 from totemd.ownership.runners import RUNNERS
 from totemd.record import replace
-
-HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
-"""A random id of this host. /etc/machine-id would not do: hosts that were cloned from one image often share it."""
 
 POLL_TIMEOUT_S: Final = 5.0
 CONNECT_RETRY_S: Final = 0.5
@@ -391,6 +389,8 @@ class RunnerProcess:
                 why_it_stays=found.why_it_stays,
                 barriers=found.barriers,
             )
+        else:
+            units = replace(units, warnings=units.warnings + await review.guest_clashes(name, definition, units))
         check_failure = ""
         if definition.followed_url and (not definition.allow or self._me.nodeid in definition.allow):
             objection, check_failure = await review.try_followed_check(definition)

@@ -13,12 +13,14 @@ from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervisio
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.observation import Observation, combine
+from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
 from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, UNSTARTABLE
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
+from totemd.ha.runner.guests.qemu import lookout
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.supervisors.preview import Preview
@@ -84,6 +86,15 @@ def weigh_obstacles(probed: Mapping[str, Observation]) -> tuple[str, list[Condit
         else:
             certain.append(seen)
     return combine(*certain).obstacle, forecasts
+
+
+async def guest_clashes(name: str, definition: Definition, assessed: Assessment) -> tuple[Caveat, ...]:
+    """Warn of the disks and MAC addresses that would keep a proposed service's guests from booting."""
+    units = [unit.name for unit in assessed.units]
+    # The boot decides in any case.
+    with trio.move_on_after(TRIAL_S):
+        return as_caveats(await in_thread(lookout.preview, name, definition, units, abandon_on_cancel=True))
+    return ()
 
 
 async def assess(

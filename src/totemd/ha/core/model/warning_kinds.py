@@ -38,6 +38,9 @@ EMULATED: Final = "emulated"
 """The kind of warning about a guest that asks for KVM, and runs or would run without it."""
 REPLACED_IMAGE: Final = "replaced-image"
 """A path no longer leads to the file that a guest has open."""
+# The kinds of warning about what a guest has in common with another one.
+SHARED_DISK: Final = "shared-disk"
+DUPLICATE_MAC: Final = "duplicate-mac"
 # The kinds of warning about a replicated disk: it is not redundant, must not be used, or its writes wait.
 REPLICATION: Final = "replication"
 OUTDATED_DISK: Final = "outdated-disk"

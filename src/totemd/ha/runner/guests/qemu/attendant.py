@@ -43,9 +43,11 @@ from totemd.ha.runner.guests.qemu import (
     sharing,
     trial,
     unloadable,
+    uses,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.lifecycle import Guest
+from totemd.ha.runner.guests.qemu.lookout import Lookout
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runtime import Report
@@ -144,6 +146,8 @@ class Attendant(ServiceSource):
         return Observation(conditions=self._conditions())
 
     async def examine(self, service: Watched) -> tuple[Condition, ...]:
+        for guest in self.units.values():
+            guest.lookout.service = (service.name, service.definition)
         conditions = await self.look()
         service.exposed.update(qemu_version=self.qemu_version, unloadable_runs=self._unloadable_runs())
         return conditions
@@ -343,6 +347,7 @@ class _Guest:
         self.result = self._verdict = _Result()
         self.has_job = False
         self.failure: unloadable.Failure | None = None
+        self.lookout = Lookout(name)
         self._circumstances: object = None
         self._expires_at = 0.0
         self._note: runs.Note | None = None
@@ -467,7 +472,7 @@ class _Guest:
                         raise
                     self._verdict, holds_s = self._failure(error), FAILED_TRIAL_S
             self._circumstances, self._expires_at = circumstances, clock() + holds_s
-        return self._verdict
+        return replace(self._verdict, conditions=self._verdict.conditions + self.lookout.forecast(wanted))
 
     def _watch(self) -> _Result:
         with self._connected() as qemu:
@@ -480,7 +485,10 @@ class _Guest:
             conditions = (*self._diversion(guest.note), *self._pause(qemu, started))
             conditions += tuple(emulation.of_running(self.name, started.settings.command, has_kvm=guest.has_kvm))
             # Without a saved state, any QEMU will do.
-            return _Result(conditions, qemu.version() if started.settings.state_directory else ())
+            version = qemu.version() if started.settings.state_directory else ()
+            opened = uses.opened(qemu)
+        # This may wait for the store, so a move must not wait for it.
+        return _Result(conditions + self.lookout.watch(started, opened), version)
 
     def _watch_files(self) -> tuple[Condition, ...]:
         if not self.directory.exists():

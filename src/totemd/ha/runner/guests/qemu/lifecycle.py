@@ -41,6 +41,7 @@ from totemd.ha.runner.guests.qemu import (
     transfer,
     unloadable,
 )
+from totemd.ha.runner.guests.qemu.admission import Admission
 from totemd.ha.runner.guests.qemu.custody import Held, Replaced
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.jobs import Busy
@@ -196,6 +197,7 @@ class Guest:
         wanted = settings.read(self._name)
         wanted.check_host()
         note, service = runs.latest(self._files, self._name, self._service, token)
+        admission = Admission(self._files, self._name, self._service, service)
         memory: Memory | None = None
         with self._explained(), ExitStack() as loans, ExitStack() as undo:
             try:
@@ -213,6 +215,7 @@ class Guest:
                     wanted = memory.settings
                     qemu = memory.open(undo)
                 else:
+                    admission.before_launch(wanted)
                     qemu = resumption.launch(self._name, self._directory, wanted, undo, incoming=False)
                 opened, devices = qemu.drives(), qemu.devices()
                 self._check_images(note, opened)
@@ -221,6 +224,8 @@ class Guest:
                         state.check_process(memory.header, qemu, held.source, checked)
                         custody.guard(qemu, held)
                     memory.load(qemu)
+                else:
+                    admission.before_boot(wanted, qemu)
             except (Unusable, OSError) as error:
                 raise _Failed(error, has_state=memory is not None or isinstance(error, Unusable)) from None
             run = runs.begin(self._files, self._name, self._service, token, note.run)

@@ -192,6 +192,22 @@ class Qemu:
     def _swap(self) -> str:
         return next((file.replacement for file in self.images().read() if file.would_be_swapped), "")
 
+    def sharing_drives(self) -> set[str]:
+        """Return the `Drive.device` of each drive whose device has share-rw=on."""
+        sharing = set()
+        for block in self.ask("query-block"):
+            device = block.get("qdev")
+            # Flash memory lacks the property.
+            with suppress(_Refusal):
+                path = os.path.join("/machine/peripheral", device or "")
+                if device and self.ask("qom-get", {"path": path, "property": "share-rw"}):
+                    sharing.add(device)
+        return sharing
+
+    def networks(self) -> str:
+        """Return the listing of the NICs with their backends. QMP has no command that tells a backend's type."""
+        return str(self.ask("human-monitor-command", {"command-line": "info network"}))
+
     def devices(self) -> tuple[str, ...]:
         """Return a list that changes when a device is plugged in or removed. It is never empty."""
         paths = ("/machine/peripheral", "/machine/peripheral-anon")

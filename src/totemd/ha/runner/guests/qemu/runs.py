@@ -83,12 +83,12 @@ def latest(files: Files, name: str, service: str, token: int) -> tuple[Note, Def
         note, _ = read_note(files, name)
         return note if note.run == run else Note(run), read_service(files, service)
 
-    return _persist(path, attempt)
+    return persist(path, attempt)
 
 
 def read_note(files: Files, name: str) -> tuple[Note, int]:
     """Return the stored note, of whichever run, and its version. Raises TotemdClientError."""
-    entry = _get(files, definition.path_of("note", name))
+    entry = get(files, definition.path_of("note", name))
     if entry is None:
         return Note(Run()), 0
     try:
@@ -125,13 +125,13 @@ def is_latest(files: Files, name: str, run: Run) -> bool:
 
 def has_service(files: Files, service: str) -> bool:
     """Return whether the service exists, and is started or still has an owner. Raises TotemdClientError."""
-    defined = _get(files, f"{DEFINITIONS}/{service}")
+    defined = get(files, f"{DEFINITIONS}/{service}")
     if defined is None:
         return False
     try:
         if decode(Definition, defined.data or b"").started:
             return True
-        owned = _get(files, f"{OWNERS}/{service}")
+        owned = get(files, f"{OWNERS}/{service}")
         return owned is not None and bool(decode(OwnerRecord, owned.data or b"").owner.instance)
     except InvalidDocument:
         # A damaged file must not cost a guest its memory.
@@ -161,10 +161,11 @@ def begin(files: Files, name: str, service: str, token: int, previous: Run) -> R
             raise OperatorError(f"{path} has changed during this start")
         return Run(ident, files.put(path, f"{ident}\n".encode(), if_version=found.version, mode=0o644))
 
-    return _persist(path, attempt)
+    return persist(path, attempt)
 
 
-def _persist(path: str, attempt: Callable[[], T]) -> T:
+def persist(path: str, attempt: Callable[[], T]) -> T:
+    """Repeat a start's access to `path` while the store refuses it. Raises OperatorError."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
@@ -187,9 +188,10 @@ def read_service(files: Files, service: str) -> Definition:
     return decode(Definition, files.get(f"{DEFINITIONS}/{service}").data or b"")
 
 
-def _get(files: Files, path: str) -> FileEntry | None:
+def get(files: Files, path: str, *, consistent: bool = True) -> FileEntry | None:
+    """Return a file, or None if it does not exist. Raises TotemdClientError."""
     try:
-        return files.get(path, consistent=True)
+        return files.get(path, consistent=consistent)
     except NotApplied as error:
         if error.code != "not_found":
             raise
@@ -197,7 +199,7 @@ def _get(files: Files, path: str) -> FileEntry | None:
 
 
 def _read_run(files: Files, path: str) -> Run:
-    if (entry := _get(files, path)) is None:
+    if (entry := get(files, path)) is None:
         return Run()
     text = (entry.data or b"").decode(errors="replace").strip()
     return Run(text if re.fullmatch(IDENT, text) else "", entry.version)
@@ -205,7 +207,7 @@ def _read_run(files: Files, path: str) -> Run:
 
 def is_owner(files: Files, service: str, token: int) -> bool:
     """Return whether the service's owner has this token. Raises TotemdClientError."""
-    entry = _get(files, f"{OWNERS}/{service}")
+    entry = get(files, f"{OWNERS}/{service}")
     if entry is None:
         return False
     stored = decode(OwnerRecord, entry.data or b"")
