@@ -20,7 +20,18 @@ from totemd.elapsed import ClockSettings
 from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.runner.guests.qemu import jobs, lifecycle, mobility, runs, settings, state, unloadable
+from totemd.ha.runner.guests.qemu import (
+    blueprint,
+    hardware,
+    jobs,
+    lifecycle,
+    media,
+    mobility,
+    runs,
+    settings,
+    state,
+    unloadable,
+)
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.open_files import Images
 from totemd.ha.runner.guests.qemu.process import QemuError
@@ -30,6 +41,7 @@ from totemd_lab.slew import KINDS, NODES, WrongClocks
 
 TOKEN = 7
 RUN = "/guests/vm.run"
+RUNNING = "/guests/vm.running"
 
 
 class Crash(BaseException):
@@ -84,6 +96,9 @@ class Model:
 
     def devices(self):
         return (self.plugged,)
+
+    def blocker(self):
+        return ""
 
     def save(self):
         self.state = "postmigrate"
@@ -152,13 +167,21 @@ class World:
         self.durable_names, self.durable_data, self.backups = {}, {}, {}
         self.put = files.put
         self.list = files.list
+        self.stat = files.stat
         files.make_directory("/guests", may_exist=True)
         files.put(RUN, b"")
         self.define()
-        monkeypatch.setattr(lifecycle.Qemu, "launch", lambda _, command, incoming: Model(self, incoming))
+        monkeypatch.setattr(lifecycle.Qemu, "launch", self._launch)
         monkeypatch.setattr(settings.shutil, "which", lambda program: program == "kvm")
         monkeypatch.setattr(state, "os", Patched(os, fsync=self.fsync))
         monkeypatch.setattr(runs, "_RETRY_S", 0)
+        monkeypatch.setattr(hardware, "read_machine", lambda qemu: "pc-q35-7.2")
+        monkeypatch.setattr(hardware, "read_cpu", lambda qemu: hardware.Cpu())
+        monkeypatch.setattr(media, "read", lambda *_: [])
+
+    def _launch(self, directory, command, incoming):
+        self.command = command
+        return Model(self, incoming)
 
     def define(self, command="kvm"):
         self.files.put("/guests/vm.qemu", f"StateDirectory={self.shared}\n{command}".encode())
@@ -325,7 +348,7 @@ def rewrite_keeping_the_time(path):
 
 
 DOUBTS = {
-    "its definition has changed": lambda world: world.define("kvm -m 2G"),
+    "no longer in the shared files": lambda world: (world.define("kvm -m 2G"), world.files.remove(RUNNING)),
     "disk has changed": lambda world: rewrite_keeping_the_time(world.disk),
     "wrong checksum": lambda world: flip(world.state, -1),
     "wrong size": lambda world: os.truncate(world.state, state.HEADER_BYTES + 1),
@@ -492,10 +515,9 @@ def test_a_disk_error_at_any_flush_of_a_save_leaves_nothing_unsafe(world, monkey
 
 
 OBSTACLES = {
-    "definition has changed": lambda world: world.define("kvm -m 2G"),
     "disk.deleted": lambda world: setattr(world, "disk_name", f"{world.disk}.deleted"),
     "the save in": lambda world: world.shared.rmdir(),
-    "devices or media": lambda world: setattr(world.qemu, "plugged", "nic usb"),
+    "devices have changed": lambda world: setattr(world.qemu, "plugged", "nic usb"),
 }
 
 
@@ -511,12 +533,61 @@ def test_a_guest_that_cannot_be_saved_shuts_down_or_stays(world, cause):
     assert (world.qemu, world.shutdowns, list(world.shared.glob("*"))) == (None, 1, [])
 
 
-def test_a_host_shutdown_saves_a_redefined_guest_rather_than_cut_its_power(world):
-    world.is_deaf = True
+EDITS = {
+    "options": lambda world: world.define("kvm -m 2G"),
+    "directory": lambda world: world.files.put("/guests/vm.qemu", b"StateDirectory=/nowhere kvm"),
+    "broken": lambda world: world.define("kvm '"),
+    "deleted": lambda world: world.files.remove("/guests/vm.qemu"),
+}
+
+
+@pytest.mark.parametrize("edit", EDITS)
+@pytest.mark.parametrize("is_saved_first", [False, True])
+def test_an_edit_is_pending_until_the_next_cold_boot(world, edit, is_saved_first):
+    """[MIG-15]"""
+
+    def pending():
+        return blueprint.pending_edit("vm", blueprint.read(world, "vm"))
+
+    assert not pending()
+    if is_saved_first:
+        world.save()
+    EDITS[edit](world)
+    for _ in range(2):
+        if world.qemu:
+            world.save()
+        assert world.start()
+        assert world.command == ("kvm", "-machine", "type=pc-q35-7.2")
+        assert pending()
+    world.qemu.end()
     world.define("kvm -m 2G")
+    assert not world.start()
+    assert world.command == ("kvm", "-m", "2G")
+    assert not pending()
+
+
+@pytest.mark.parametrize("tampering", ["rights", "command"])
+def test_only_the_settings_that_root_has_stored_with_the_state_are_run(world, tampering):
+    assert world.files.get(RUNNING).mode == 0o600
     world.save()
-    world.define()
-    assert world.start()
+    world.define("kvm -m 2G")
+    if tampering == "rights":
+        world.files.set_rights(RUNNING, mode=0o666)
+    else:
+        world.files.put(RUNNING, world.files.get(RUNNING).data.replace(b'["kvm"]', b'["kvm", "-usb"]'))
+    with pytest.raises(OperatorError, match="no longer in the shared files"):
+        world.start()
+    world.files.remove(RUNNING)
+
+
+def test_an_earlier_run_cannot_replace_the_settings_of_the_latest(world):
+    earlier = runs.latest(world, "vm", "vm", TOKEN)[0].run
+    published = blueprint.read(world, "vm")
+    world.qemu.end()
+    world.define("kvm -m 2G")
+    world.start()
+    with pytest.raises(OperatorError, match="has changed since its start"):
+        blueprint.publish(world, "vm", earlier, published)
 
 
 @pytest.mark.parametrize("status", ["running", "paused", "io-error"])
@@ -537,10 +608,11 @@ def test_a_start_that_is_refused_leaves_the_state_to_another_node(world, monkeyp
         if obstacle == "does not own":
             patch.setattr(world, "token", TOKEN + 1)
         elif obstacle == "is not installed":
-            world.define("qemu-missing")
+            patch.setattr(settings.shutil, "which", lambda program: None)
         elif obstacle == "cannot record":
             patch.setattr(world, "put", lost)
         else:
+            world.files.remove(RUNNING)
             world.files.set_rights("/guests/vm.qemu", mode=0o664)
         with pytest.raises(OperatorError, match=obstacle):
             world.start()

@@ -51,6 +51,7 @@ class Cluster:
         self.owners = {}
         self.qemus = {}
         self.put = files.put
+        self.stat = files.stat
         self.list = files.list
         files.make_directory("/guests")
 

@@ -33,7 +33,6 @@ from totemd.ha.runner.guests.qemu import (
     runs,
     runtime,
     sending,
-    settings,
     sharing,
     state,
     transfer,
@@ -113,7 +112,7 @@ class Nodes(World):
         patch(resumption, "RETRY_S", 0)
         for module in (keeper, resumption):
             patch(module, "Qemu", self)
-        patch(reception, "admit", lambda *_: keeper.Assignment(settings.read("vm"), Provided(), "127.0.0.1", 60))
+        patch(reception, "admit", lambda wanted, *_: keeper.Assignment(wanted, Provided(), "127.0.0.1", 60))
         patch(diskless, "describe", lambda qemu: diskless.Layout())
         patch(attachment, "launch", self._launch_receiver)
         patch(attachment, "attach", Receiver.attach)

@@ -49,6 +49,7 @@ class Site:
         self.hosts = hosts
         self.files = files
         self.put = files.put
+        self.stat = files.stat
         self.list = files.list
         self.disk = hosts.mount / "boot.raw"
         self.states = hosts.new_directory()

@@ -461,4 +461,4 @@ def test_what_only_qemu_knows_is_refused_before_the_copy(hosts):
     advised = "-drive file=@/dos,if=none,id=dos -device ide-hd,drive=dos,cyls=30,heads=4,secs=17"
     source = hosts.launch(f"{advised} -device nvme,serial=1")
     hosts.receiver(source)
-    assert "nvme" in transfer.obstacle(source)
+    assert "nvme" in source.blocker()

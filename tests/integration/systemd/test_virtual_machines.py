@@ -365,7 +365,6 @@ BREAKAGES = {
         f"rm {WRAPPER}",
         "cannot move .*QEMU 7.1 is older",
     ),
-    "typo": (f"echo '-memry 1G' >>{DEFINITION}", f"sed -i /memry/d {DEFINITION}", "cannot move .*invalid option"),
     "resume": (*wrapped('set -- "$@" -m 512M'), "it is not on|was refused"),
     "other CD": (
         "echo other >>/opt/cd.iso",
@@ -433,13 +432,12 @@ def test_the_guest_outlasts_the_shared_files_and_does_not_start_on_a_standby(sit
     assert (site.counts_on(node), site.copies()) == ((node, boot), before)
 
 
-def test_stop_restart_and_a_move_with_a_new_definition_shut_the_guest_down(site):
+def test_stop_and_restart_shut_the_guest_down(site):
     node, boot = site.redefine()
     commands = [
         "totemctl service stop vm1 && totemctl service start vm1",
         "totemctl service restart vm1",
         f"systemctl restart {UNIT}",
-        f"echo '-name changed' >>{DEFINITION} && totemctl service move vm1",
     ]
     for number, command in enumerate(commands, boot):
         site.shell(node, command)
@@ -534,8 +532,6 @@ def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site, retry):
     node, boot = site.redefine(SAVED, MONITOR, settings="ShutdownTimeout=2")
     # This disables the power button in the chipset.
     site.monitor(node, "o /h 0x602 0")
-    with broken(site, node, f"echo '-name changed' >>{DEFINITION}", f"sed -i /changed/d {DEFINITION}"):
-        assert re.search("refused.*its definition has changed", site.move())
     with broken(site, node, "mount -t tmpfs full /srv/guests", "umount /srv/guests"):
         assert re.search("refused.*the save in", site.shell(node, f"! totemctl node drain {node}"))
     assert [name for name, _ in site.copies()] == [node]

@@ -41,6 +41,8 @@ class Model:
             "query-block": [
                 {"device": "disk", "removable": False, "inserted": {"ro": False, "image": {"filename": self.disk}}}
             ],
+            "query-cpus-fast": [{"target": "model"}],
+            "qom-get": "model-machine",
             "query-migrate": {"status": "completed"},
         }.get(command, {})
 
@@ -64,7 +66,8 @@ class Model:
 
 
 def main() -> None:
-    *options, disk, shown = sys.argv[1:]
+    # A resume adds the machine type at the end.
+    *options, disk, shown = sys.argv[1 : sys.argv.index("-machine") if "-machine" in sys.argv else None]
     model = Model(disk, Path(shown), incoming="-incoming" in options)
     with socket.socket(fileno=int(re.findall(r",fd=(\d+)", " ".join(options))[0])) as listener:
         listener.settimeout(IDLE_MAX_S)

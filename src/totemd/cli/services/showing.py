@@ -11,6 +11,7 @@ from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import NodePreview, warning_lines
+from totemd.ha.core.model.warning_kinds import PENDING_EDIT
 from totemd.ha.settings import status_rows
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
 from totemd.naming import NAMES_MAX, abbreviated
@@ -148,6 +149,7 @@ def _details(view: View, service: ServiceStatus) -> str:
     rows += [
         ("Observed", f"on {line}") for line in by_text((node.name, str(node.observation)) for node in service.nodes)
     ]
+    rows += [("Pending", one.text) for node in service.nodes for one in node.conditions if one.kind == PENDING_EDIT]
     rows += [("Warning", f"on {line}") for line in warning_lines(service.nodes)]
     lines = [f"{f'{title}:':<15} {text}" for title, text in rows if text]
     if any(node.warning and node.warnings for node in service.nodes):

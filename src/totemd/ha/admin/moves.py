@@ -96,7 +96,7 @@ def _method(
         return MoveMethod.SAVED, obstacle
     for nodeid in (placement.standing.owner, destination.nodeid):
         answer = answers.get(nodeid, _NO_ANSWER)
-        if answer.problem:
+        if answer.problem and not answer.is_problem_of_boot:
             return MoveMethod.UNKNOWN, f"{view.label(nodeid)} cannot tell: {answer.problem}"
     return MoveMethod.LIVE, ""
 
@@ -106,7 +106,7 @@ def _method_without_copy(view: View, name: str, source: Assessment) -> tuple[Mov
         return MoveMethod.SHUTDOWN, source.why_not_saved
     if view.migration(name).is_under_way:
         return MoveMethod.UNKNOWN, "it cannot be examined during its live move"
-    if source.problem:
+    if source.problem and not source.is_problem_of_boot:
         return MoveMethod.UNKNOWN, f"{view.label(view.placement(name).standing.owner)} cannot tell: {source.problem}"
     return MoveMethod.SAVED, ""
 

@@ -171,6 +171,7 @@ async def assess(
         shared_disks=shared_disks,
         mounted_disks=tuple(unit.source for unit in members if unit.is_disk),
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), obstacle),
+        is_problem_of_boot=bool(faults) and not (scope.problems or obstacle) and all(one.is_of_qemu for one in faults),
         objections=(*scope.conflicts, *objections),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=as_caveats(warnings.values()),

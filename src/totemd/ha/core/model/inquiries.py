@@ -108,6 +108,8 @@ class Assessment:
     """As in `Fitness`. The asking node sets it."""
     shared_disks: tuple[str, ...] = ()
     """The names and UUIDs of its volume groups, on which the nodes must agree."""
+    is_problem_of_boot: bool = False
+    """Whether `problem` is in a QEMU guest's definition, which a move of the running guest does not use."""
     why_not_live: str = ""
     """Why the guests that run here cannot move live, or else why this node cannot receive them. Follows "because"."""
     why_not_saved: str = ""

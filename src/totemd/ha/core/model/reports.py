@@ -103,6 +103,10 @@ class Exposure:
     """Those IP versions of the service's addresses for which the node has a default route."""
     qemu_version: tuple[int, ...] = ()
     """The major and minor version of the QEMU that would save the service's guest, or load it."""
+    needs_record: bool = False
+    """Whether the guest's definition no longer describes it, so that release 0.5.0 could not resume it."""
+    has_aliases: bool = False
+    """Whether release 0.5.0 could resume it only in the same version of QEMU."""
     reaches_gateway: bool = False
     """Whether a standby that cannot reach an address of the service gets an answer from a gateway of that network."""
     exceeded_startup_s: float = 0.0

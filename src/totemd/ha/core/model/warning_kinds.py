@@ -41,6 +41,9 @@ REPLACED_IMAGE: Final = "replaced-image"
 # The kinds of warning about what a guest has in common with another one.
 SHARED_DISK: Final = "shared-disk"
 DUPLICATE_MAC: Final = "duplicate-mac"
+# The kinds of warning about a guest's next move: it would not be live, or would be worse than what was acknowledged.
+NOT_LIVE: Final = "not-live"
+COLD_MOVE: Final = "cold-move"
 # The kinds of warning about a replicated disk: it is not redundant, must not be used, or its writes wait.
 REPLICATION: Final = "replication"
 OUTDATED_DISK: Final = "outdated-disk"
@@ -68,6 +71,8 @@ LEAVING: Final = "leaving"
 NOT_EXAMINED: Final = "not-examined"
 KEPT_UNIT: Final = "kept-unit"
 """A unit of the service has yet to stop here as a part of another one."""
+PENDING_EDIT: Final = "pending-edit"
+"""A guest runs with another definition than its next boot would use."""
 FOLLOWED_CHECK: Final = "followed-check"
 NO_CARRIER: Final = "no-carrier"
 """The interface of one of the owner's addresses has lost its carrier."""

@@ -28,7 +28,7 @@ class UnitNeeds(HostSource):
 
 def _examine(services: Sequence[Watched]) -> tuple[dict[str, list[Condition]], list[int | None]]:
     found = audit({service.name: service.scope for service in services})
-    return found, [memory_mib(service.scope.members) for service in services]
+    return found, [memory_mib(service.scope.members, is_started=service.definition.started) for service in services]
 
 
 SOURCE: Final = UnitNeeds

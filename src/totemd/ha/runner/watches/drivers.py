@@ -79,6 +79,7 @@ class Fault:
     subject: str
     text: str
     is_unsafe: bool
+    is_of_qemu: bool = False
 
 
 def _instances(units: Iterable[str]) -> Iterator[tuple[str, Instance, Driver]]:
@@ -98,13 +99,14 @@ def faults(units: Iterable[str], *, afresh: bool = True) -> Iterator[tuple[str, 
             yield unit, result
 
 
-def memory_mib(units: Iterable[str]) -> int | None:
+def memory_mib(units: Iterable[str], *, is_started: bool = False) -> int | None:
     """Return the memory of these units' guests, or None if a definition is unusable now. Blocks on the local store."""
     total_mib = 0
     guest_units = (unit for unit in units if payload_of(unit) is Payload.GUEST)
     for _, instance, driver in _instances(guest_units):
         try:
-            result = _review(instance, clock() // driver.review_s)
+            running_mib = guests.running_mib(*instance) if is_started else 0
+            result = running_mib or _review(instance, clock() // driver.review_s)
         except StoreUnavailable:
             return None
         if isinstance(result, Fault):
@@ -133,7 +135,7 @@ def _review(instance: Instance, _period: float) -> Fault | int:
     except StoreUnavailable:
         raise
     except OperatorError as error:
-        return Fault(driver.subject(instance.name), str(error), isinstance(error, Unsafe))
+        return Fault(driver.subject(instance.name), str(error), isinstance(error, Unsafe), instance.kind == "qemu")
     return result if isinstance(result, int) else 0
 
 

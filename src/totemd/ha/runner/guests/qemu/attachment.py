@@ -16,7 +16,10 @@ from typing import Final
 from totemd.errors import OperatorError
 from totemd.ha.runner.guests.qemu import options, trial
 from totemd.ha.runner.guests.qemu.diskless import OWN_FILES, PLACEHOLDER, Immovable, Plan, Slot, describe
+from totemd.ha.runner.guests.qemu.drives import UNATTACHED
+from totemd.ha.runner.guests.qemu.hardware import Cpu
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.record import replace
 
 SCRIPT_S: Final = 60.0
 
@@ -46,7 +49,7 @@ def launch(plan: Plan) -> Qemu:
 def _raise_complaint(plan: Plan) -> None:
     """Repeat a failed launch to read its messages, which have gone to the journal. Raises Immovable."""
     try:
-        trial.build_machine(Path(plan.directory), plan.command, ())
+        trial.build_machine(Path(plan.directory), plan.command, (), Cpu())
     except OperatorError as complaint:
         raise Immovable(str(complaint)) from None
 
@@ -56,7 +59,7 @@ def verify(qemu: Qemu, plan: Plan) -> None:
     if has_images(qemu):
         raise Immovable("it has a disk that neither -drive nor -blockdev defines")
     slots = {slot.device: slot for slot in describe(qemu).slots}
-    for medium in plan.media:
+    for medium in _located(qemu, plan).media:
         source = medium.slot
         if source.device not in slots or slots[source.device].name != source.name:
             raise Immovable(f"the target's QEMU gives the drive {source.name or source.node} to another device")
@@ -75,6 +78,20 @@ def verify(qemu: Qemu, plan: Plan) -> None:
             ) from None
 
 
+def _located(qemu: Qemu, plan: Plan) -> Plan:
+    """Return the plan with this QEMU's paths for the devices that it numbers by itself."""
+    if not any(medium.slot.device.startswith(UNATTACHED) for medium in plan.media):
+        return plan
+    paths = {block["device"]: block.get("qdev", "") for block in qemu.ask("query-block") if block["device"]}
+    media = []
+    for medium in plan.media:
+        slot = medium.slot
+        path = paths.get(slot.name, "")
+        is_numbered = slot.device.startswith(UNATTACHED) and path.startswith(UNATTACHED)
+        media.append(replace(medium, slot=replace(slot, device=path)) if is_numbered else medium)
+    return replace(plan, media=tuple(media))
+
+
 def has_images(qemu: Qemu) -> bool:
     """Return whether any block node is more than a placeholder."""
     return any(node["drv"] != PLACEHOLDER for node in qemu.ask("query-named-block-nodes"))
@@ -87,7 +104,7 @@ def attach(qemu: Qemu, plan: Plan) -> None:
         detach(qemu, plan)
     require_stopped_guest(qemu)
     try:
-        _open_images(qemu, plan)
+        _open_images(qemu, _located(qemu, plan))
         for chardev in plan.chardevs:
             # An old socket at the same path would delete the new one.
             qemu.ask("chardev-change", {"id": chardev.ident, "backend": _NO_OUTPUT})
@@ -104,7 +121,7 @@ def attach(qemu: Qemu, plan: Plan) -> None:
 def detach(qemu: Qemu, plan: Plan) -> None:
     """Close whatever `attach` has opened. The guest must not have run since."""
     require_stopped_guest(qemu)
-    for medium in plan.media:
+    for medium in _located(qemu, plan).media:
         with _carried(qemu, f"if=none,{medium.slot.placeholder}") as node:
             _insert(qemu, medium.slot, node)
     names = {node["node-name"] for node in qemu.ask("query-named-block-nodes")}

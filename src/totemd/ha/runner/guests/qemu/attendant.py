@@ -5,6 +5,7 @@ import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,12 +20,13 @@ from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition
 from totemd.ha.core.model.inquiries import Barrier
 from totemd.ha.core.model.observation import Observation
-from totemd.ha.core.model.warning_kinds import DIVERTED, PAUSED_GUEST, UNSTARTABLE
+from totemd.ha.core.model.warning_kinds import DIVERTED, MISSING, PAUSED_GUEST, UNSTARTABLE
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
+    blueprint,
     complaints,
     custody,
     diskless,
@@ -32,6 +34,7 @@ from totemd.ha.runner.guests.qemu import (
     jobs,
     mobility,
     orders,
+    prospects,
     receiver_unit,
     reception,
     replacement,
@@ -67,6 +70,9 @@ UNSETTLED_S: Final = 0.5
 PASSED_TRIAL_S: Final = 600.0
 FAILED_TRIAL_S: Final = 30.0
 """How long the result of a trial holds, unless its circumstances change or an administrator asks."""
+FORESIGHT_S: Final = 60.0
+FORESIGHT_AFTER_FINDING_S: Final = 10.0
+"""How often the dry run is repeated for health while the guest stays the same. It may ask other nodes."""
 HUNG_S: Final = 20.0
 LEAVE_S: Final = 3600.0
 """After this long, a save is given up, and the move refused."""
@@ -84,6 +90,8 @@ _TRIALS: Final = trio.Semaphore(1)
 class _Result:
     conditions: tuple[Condition, ...] = ()
     qemu_version: tuple[int, ...] = ()
+    needs_record: bool = False
+    has_aliases: bool = False
 
 
 @record
@@ -148,9 +156,17 @@ class Attendant(ServiceSource):
     async def examine(self, service: Watched) -> tuple[Condition, ...]:
         for guest in self.units.values():
             guest.lookout.service = (service.name, service.definition)
-        conditions = await self.look()
-        service.exposed.update(qemu_version=self.qemu_version, unloadable_runs=self._unloadable_runs())
-        return conditions
+        await self.look()
+        for guest in self._attended():
+            await guest.foresee(service.name, self._service(), self._provided, has_siblings=len(self.units) > 1)
+        results = [guest.result for guest in self._attended()]
+        service.exposed.update(
+            qemu_version=self.qemu_version,
+            unloadable_runs=self._unloadable_runs(),
+            needs_record=any(result.needs_record for result in results),
+            has_aliases=any(result.has_aliases for result in results),
+        )
+        return self._conditions()
 
     def _has_receiver(self) -> bool:
         return any(guest.has_receiver for guest in self.units.values())
@@ -167,7 +183,7 @@ class Attendant(ServiceSource):
             await guest.recall_failure()
             # During a stop, a trial could keep the service's mount busy.
             if self._is_stopped() or guest.directory.exists():
-                await guest.examine(self._provided, afresh=afresh)
+                await guest.examine(self._provided, afresh=afresh, is_started=self._service().started)
         if self.transfer.job is JobWait.RUNNING and not any(guest.has_job for guest in self.units.values()):
             self._report(replace(self.transfer, job=JobWait.ENDED))
         return self._conditions()
@@ -351,13 +367,22 @@ class _Guest:
         self._circumstances: object = None
         self._expires_at = 0.0
         self._note: runs.Note | None = None
+        self._running: running.Running | None = None
+        """As of the last look; None on a standby."""
+        self._moves_cold = False
+        """On a standby: whether the guest runs elsewhere, and cannot be saved."""
+        self._pending: tuple[Condition, ...] = ()
+        self._prospects: tuple[Condition, ...] = ()
+        self._targets_thread = trio.CapacityLimiter(1)
+        self._foreseen: object = None
+        self._foreseen_until = 0.0
         self._thread = trio.CapacityLimiter(1)
         self._replacements: tuple[Condition, ...] = ()
         self._files_thread = trio.CapacityLimiter(1)
 
     @property
     def conditions(self) -> tuple[Condition, ...]:
-        return self._replacements + self.result.conditions
+        return self._replacements + self.result.conditions + self._prospects + self._pending
 
     @property
     def has_receiver(self) -> bool:
@@ -408,20 +433,25 @@ class _Guest:
         if not self.directory.exists():
             receiver_unit.read_inherited(self.name)
             if not self.has_receiver:
-                reception.admit(self.name, service, provided)
+                reception.admit(self._published() or settings.read(self.name, wait_s=0), service, provided)
             return Obstacles()
-        with self._connected(patience_s=_MONITOR_S) as qemu, files_at(None, "guest", _ANSWER_S) as files:
-            guest = running.describe(qemu, self.directory)
-            mover = Guest(self.name, self.directory, files, name)
-            why_not_live = mover.why_not_live(qemu, guest)
-            why_not_live = why_not_live or diskless.obstacle(guest.started.settings, provided, diskless.describe(qemu))
-            found = Obstacles(why_not_live, mobility.why_not_saved(self.name, guest), jobs.obstacle(guest.jobs))
+        mover, guest, found = self._own_obstacles(name, provided)
         if cause := mobility.why_it_stays(guest):
             # Release 0.5.0 reads only the first two.
             return Obstacles(cause, cause, why_it_stays=cause)
         with custody.hold(guest.images) as held:
             barriers = [mover.barrier(guest, held, target) for target in _other_members()]
         return replace(found, barriers=tuple(filter(None, barriers)))
+
+    def _own_obstacles(self, name: str, provided: trial.Provided) -> tuple[Guest, running.Running, Obstacles]:
+        with self._connected(patience_s=_MONITOR_S) as qemu, files_at(None, "guest", _ANSWER_S) as files:
+            guest = running.describe(qemu, self.directory)
+            mover = Guest(self.name, self.directory, files, name)
+            why_not_live = mover.why_not_live(qemu, guest)
+            if not why_not_live:
+                why_not_live = diskless.obstacle(blueprint.resolved(guest.settings), provided, diskless.describe(qemu))
+            why_not_saved = mobility.why_not_saved(self.name, guest) or blueprint.obstacle(files, self.name, guest)
+        return mover, guest, Obstacles(why_not_live, why_not_saved, jobs.obstacle(guest.jobs))
 
     async def recall_failure(self) -> None:
         """Update `failure`."""
@@ -431,34 +461,88 @@ class _Guest:
         with suppress(OSError, MemoryError, OperatorError, TotemdClientError):
             self.failure = await in_thread(unloadable.read, self.directory, abandon_on_cancel=True)
 
-    async def examine(self, provided: trial.Provided, *, afresh: bool) -> None:
+    def _published(self) -> settings.Settings | None:
+        with files_at(None, "guest", _ANSWER_S) as files:
+            return blueprint.read(files, self.name)
+
+    async def foresee(self, name: str, service: Definition, provided: trial.Provided, *, has_siblings: bool) -> None:
+        """Renew the conditions about the next move and boot. They stand if that fails."""
+        guest = self._running if self.directory.exists() else None
+        circumstances = guest, self._moves_cold, service, provided, has_siblings
+        with suppress(OSError, MemoryError, OperatorError, TotemdClientError), trio.move_on_after(HUNG_S):
+            edit = ""
+            if guest:
+                edit = await in_thread(blueprint.pending_edit, self.name, guest.settings, abandon_on_cancel=True)
+            self._pending = (prospects.pending_edit(name, edit),) if edit else ()
+            if circumstances == self._foreseen and clock() < self._foreseen_until:
+                return
+            if guest:
+                self._prospects = await self._foresee_leaving(name, service, provided, has_siblings=has_siblings)
+            else:
+                self._prospects = await self._foresee_arrival(name, service, provided)
+            self._foreseen = circumstances
+            self._foreseen_until = clock() + (FORESIGHT_AFTER_FINDING_S if self._prospects else FORESIGHT_S)
+
+    async def _foresee_leaving(
+        self, name: str, service: Definition, provided: trial.Provided, *, has_siblings: bool
+    ) -> tuple[Condition, ...]:
+        _, guest, found = await in_thread(
+            self._own_obstacles, name, provided, abandon_on_cancel=True, limiter=self._thread
+        )
+        cause = _SEVERAL if has_siblings else found.why_not_live
+        # With a StateDirectory, other images on a target keep the guest where it is.
+        if not (cause or guest.settings.state_directory):
+            compare = partial(prospects.other_images, self.name, name, service, guest, _other_members())
+            cause = await in_thread(compare, abandon_on_cancel=True, limiter=self._targets_thread)
+        return tuple(prospects.of_move(self.name, service, guest, cause, found.why_not_saved))
+
+    async def _foresee_arrival(self, name: str, service: Definition, provided: trial.Provided) -> tuple[Condition, ...]:
+        try:
+            if self._moves_cold and not self.directory.exists():
+                await in_thread(self._obstacles, name, service, provided, abandon_on_cancel=True, limiter=self._thread)
+        except Immovable as cause:
+            return (prospects.not_live(self.name, f"this node cannot receive it: {cause}", mobility.NO_DIRECTORY),)
+        return ()
+
+    async def examine(self, provided: trial.Provided, *, afresh: bool, is_started: bool) -> None:
         with suppress(OSError, MemoryError, OperatorError), trio.move_on_after(_ANSWER_S):
             self._replacements = await in_thread(self._watch_files, abandon_on_cancel=True, limiter=self._files_thread)
         # Another operation, a busy QEMU, a shortage or a restart of the store leaves the last result standing.
-        with suppress(OSError, MemoryError, OperatorError):
+        with suppress(OSError, MemoryError, OperatorError, TotemdClientError):
             if self.directory.exists():
                 self.result = await in_thread(self._watch, abandon_on_cancel=True, limiter=self._thread)
                 return
+            self._running = None
             if self.has_receiver:
                 return
             async with _TRIALS:
                 result = self._failure(f"its files or QEMU have not answered for {HUNG_S:g} s")
                 with trio.move_on_after(HUNG_S):
-                    result = await in_thread(self._try, provided, afresh, abandon_on_cancel=True, limiter=self._thread)
+                    attempt = partial(self._try, provided, afresh=afresh, is_started=is_started)
+                    result = await in_thread(attempt, abandon_on_cancel=True, limiter=self._thread)
                 self.result = result
 
     def _failure(self, cause: object) -> _Result:
         text = f"the guest {self.name} would not start: {cause}"[:REASON_LENGTH_MAX]
         return _Result((Condition(UNSTARTABLE, self.name, text),))
 
-    def _try(self, provided: trial.Provided, afresh: bool) -> _Result:
+    def _try(self, provided: trial.Provided, *, afresh: bool, is_started: bool) -> _Result:
+        """Try the guest as it runs, which a move needs, and as it is defined, which a boot needs."""
+        published = self._published() if is_started else None
+        self._moves_cold = published is not None and not published.state_directory
+        defined = None
         try:
-            wanted = settings.read(self.name, wait_s=0)
+            defined = settings.read(self.name, wait_s=0)
         except definition.StoreUnavailable:
             raise
         except OperatorError as error:
-            return self._failure(error)
-        circumstances = trial.circumstances(wanted), provided
+            # The audit of the service's files reports it too.
+            if published is None:
+                return self._failure(error)
+        wanted = published or defined
+        assert wanted is not None
+        edited = defined if defined and (defined.digest != wanted.digest or wanted.hardware.media) else None
+        circumstances = trial.circumstances(wanted), edited and trial.circumstances(edited), provided
         if afresh or circumstances != self._circumstances or clock() >= self._expires_at:
             with runtime.turn(self.directory, wait=False):
                 if self.directory.exists() or self.has_receiver:
@@ -471,8 +555,23 @@ class _Guest:
                     if lacking(error):
                         raise
                     self._verdict, holds_s = self._failure(error), FAILED_TRIAL_S
+                if edited and (fault := self._try_boot(edited, provided)):
+                    self._verdict = replace(self._verdict, conditions=(*self._verdict.conditions, fault))
+                    holds_s = FAILED_TRIAL_S
             self._circumstances, self._expires_at = circumstances, clock() + holds_s
-        return replace(self._verdict, conditions=self._verdict.conditions + self.lookout.forecast(wanted))
+        forecast = self.lookout.forecast(defined) if defined else ()
+        return replace(self._verdict, conditions=self._verdict.conditions + forecast)
+
+    def _try_boot(self, edited: settings.Settings, provided: trial.Provided) -> Condition | None:
+        try:
+            trial.run(self.directory, edited, provided)
+        except (OperatorError, OSError) as error:
+            if lacking(error):
+                raise
+            path = definition.path_of(settings.KIND, self.name)
+            text = f"the guest {self.name} can move here, but would not boot from {path}: {error}"
+            return Condition(MISSING, path, text[:REASON_LENGTH_MAX], Effect.LAST_RESORT)
+        return None
 
     def _watch(self) -> _Result:
         with self._connected() as qemu:
@@ -484,11 +583,18 @@ class _Guest:
             started = guest.started
             conditions = (*self._diversion(guest.note), *self._pause(qemu, started))
             conditions += tuple(emulation.of_running(self.name, started.settings.command, has_kvm=guest.has_kvm))
+            self._running = guest
             # Without a saved state, any QEMU will do.
             version = qemu.version() if started.settings.state_directory else ()
             opened = uses.opened(qemu)
         # This may wait for the store, so a move must not wait for it.
-        return _Result(conditions + self.lookout.watch(started, opened), version)
+        conditions += self.lookout.watch(started, opened)
+        with files_at(None, "guest", _ANSWER_S) as files:
+            # The dry run reports a refusal.
+            blueprint.obstacle(files, self.name, guest)
+        if not version:
+            return _Result(conditions)
+        return _Result(conditions, version, blueprint.needs_record(self.name, guest), guest.settings.has_aliases)
 
     def _watch_files(self) -> tuple[Condition, ...]:
         if not self.directory.exists():

@@ -17,7 +17,7 @@ from totemd.ha.runner.guests.qemu.options import Option
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
-from totemd.record import record
+from totemd.record import record, replace
 
 PLACEHOLDER: Final = "null-co"
 OWN_FILES: Final = "files"
@@ -25,18 +25,8 @@ OWN_FILES: Final = "files"
 DRIVE_BYTES_MAX: Final = 980
 """QEMU's monitor silently cuts an argument off after 1023 bytes."""
 
-_SHORT_DRIVES: Final = {
-    **{f"hd{letter}": f"index={index},media=disk" for index, letter in enumerate("abcd")},
-    **{f"fd{letter}": f"if=floppy,index={index}" for index, letter in enumerate("ab")},
-    "cdrom": "index=2,media=cdrom",
-    "pflash": "if=pflash",
-    "sd": "if=sd",
-    "mtdblock": "if=mtd",
-}
-_DEVICE_KEYS: Final = r"id|if|index|bus|unit|[rw]error|group|(throttling\.|bps|iops|stats-).*"
-"""The properties of -drive that stay in force when its image is replaced."""
-_PLACEHOLDER_KEYS: Final = rf"{_DEVICE_KEYS}|media|cache(\..*)?"
-_IMAGE_KEYS: Final = f"(?!({_DEVICE_KEYS})$).*"
+_PLACEHOLDER_KEYS: Final = rf"{options.DEVICE_KEYS}|media|cache(\..*)?"
+_IMAGE_KEYS: Final = f"(?!({options.DEVICE_KEYS})$).*"
 _TEXTS: Final = ("append", "name")
 """Options whose values name nothing on the host."""
 _CHARDEV_KEYS: Final = {"backend", "id", "path", "append", "logfile", "logappend"}
@@ -206,6 +196,14 @@ def _backend(given: dict[str, Any]) -> dict[str, object] | None:
     return {"type": kind, "data": data}
 
 
+def _as_defined(slot: Slot, wanted: Settings) -> Slot:
+    """Give a CD that was inserted through the monitor the name of its node in the receiver."""
+    for change in wanted.hardware.media:
+        if slot.node and not slot.name and slot.device == os.path.join("/machine/peripheral", change.device):
+            return replace(slot, node=change.node)
+    return slot
+
+
 class _Planner:
     """Rewrites the options once, and collects what it has postponed."""
 
@@ -213,7 +211,7 @@ class _Planner:
         self._wanted = wanted
         self._provided = provided
         self._has_layout = layout is not None
-        self._slots_left = list(layout.slots) if layout else []
+        self._slots_left = [_as_defined(slot, wanted) for slot in layout.slots] if layout else []
         self._shared = provided.mounts
         if wanted.state_directory:
             self._shared += (f"{os.path.normpath(wanted.state_directory)}/",)
@@ -255,8 +253,8 @@ class _Planner:
         value = option.value
         if value is None:
             return [option.word]
-        if option.name in _SHORT_DRIVES:
-            return ["-drive", self._drive(f"{_SHORT_DRIVES[option.name]},file={options.escaped(value)}")]
+        if option.name in options.SHORT_DRIVES:
+            return ["-drive", self._drive(f"{options.SHORT_DRIVES[option.name]},file={options.escaped(value)}")]
         if option.name == "blockdev":
             return self._blockdev(value)
         if option.name in options.CHARACTER_DEVICES and value.startswith("file:"):

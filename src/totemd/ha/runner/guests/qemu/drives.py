@@ -5,12 +5,15 @@ import os
 import stat
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import count
 from typing import Any, Final, TypeAlias
 
 from totemd.host.portability import drop_cached_pages
 from totemd.record import record, replace
 
 SAMPLE_BYTES: Final = 1 << 20
+UNATTACHED: Final = "/machine/unattached/"
+"""Where QEMU puts the devices of -cdrom, -hda and the like, under numbers that depend on its version."""
 
 Source: TypeAlias = Callable[[str], str]
 """Returns from where to read an image, given its path."""
@@ -92,9 +95,15 @@ def marked_size(text: str) -> str:
     return " ".join(text.split()[1:2])
 
 
+def _by_device(drives: Sequence[Drive]) -> dict[str, Drive]:
+    # The order of such drives is the same in all versions of QEMU.
+    ranks = count()
+    return {f"{UNATTACHED}{next(ranks)}" if one.device.startswith(UNATTACHED) else one.device: one for one in drives}
+
+
 def differences(saved: Sequence[Drive], opened: Sequence[Drive]) -> Iterator[str]:
     """Describe how two sets of marked drives differ."""
-    before, now = ({drive.device: drive for drive in drives} for drives in (saved, opened))
+    before, now = _by_device(saved), _by_device(opened)
     for device in sorted({*before, *now}):
         old, new = (drives.get(device, Drive(device, ("no image",), is_disk=False)) for drives in (before, now))
         if old.images != new.images:

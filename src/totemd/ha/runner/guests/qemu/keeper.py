@@ -21,9 +21,11 @@ from totemd.ha.core.guests.handover import Mention, receiver_ends
 from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu import (
     attachment,
+    blueprint,
     channel,
     complaints,
     diskless,
+    hardware,
     head_start,
     receiver_unit,
     runs,
@@ -177,8 +179,9 @@ class Keeper:
         layout = decode(Layout, order.layout.encode())
         self._opening = replace(order, layout="")
         self._assignment = assignment
+        wanted = blueprint.resolved(assignment.settings)
         self._plan = diskless.plan(
-            assignment.settings, assignment.provided, layout, self._directory, runtime.DIRECTORIES / self._name
+            wanted, assignment.provided, layout, self._directory, runtime.DIRECTORIES / self._name
         )
         share = KeyShare()
         key = share.derive(order.public_key)
@@ -187,6 +190,8 @@ class Keeper:
                 (self._directory / "pid").write_text(f"{qemu.pid}\n")
                 if qemu.version() < order.qemu_version:
                     raise Immovable("its QEMU is older")
+                if fault := hardware.cpu_fault(qemu, wanted.hardware.cpu):
+                    raise Immovable(fault)
                 offer = Reply(Verdict.DONE, "", assignment.address, listener.port, share.public_key, time.monotonic())
                 asker.send(encode(offer))
                 print(complaints.heading(order.ident), flush=True)

@@ -23,6 +23,7 @@ from totemd.ha.core.model.inquiries import Barrier
 from totemd.ha.core.model.memory import MIB
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
+    blueprint,
     custody,
     drives,
     jobs,
@@ -55,6 +56,7 @@ from totemd.ha.runner.guests.qemu.settings import KIND, Settings
 from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable
 from totemd.ids import NodeId
 from totemd.ownership.migration import Phase, Progress
+from totemd.record import replace
 from totemd.services.questions.clocks import Reading, decode_readings
 from totemd.services.questions.topics import CLOCK
 
@@ -194,8 +196,6 @@ class Guest:
 
     def start(self, token: int) -> Qemu:
         """Return once the guest runs. A failure leaves its saved state to the next start."""
-        wanted = settings.read(self._name)
-        wanted.check_host()
         note, service = runs.latest(self._files, self._name, self._service, token)
         admission = Admission(self._files, self._name, self._service, service)
         memory: Memory | None = None
@@ -204,7 +204,8 @@ class Guest:
                 try:
                     if note.run.ident in service.discarded_runs:
                         raise Obsolete("an administrator has discarded its memory")
-                    memory = self._find_memory(wanted, note, token, loans)
+                    memory = self._find_memory(note, token, loans)
+                    memory.settings.check_host()
                     clocks = self._read_clocks() if memory.header.clocks else ()
                     checked = state.identify_disks(memory.header)
                     state.check(memory.header, memory.settings, service, clocks)
@@ -215,6 +216,7 @@ class Guest:
                     wanted = memory.settings
                     qemu = memory.open(undo)
                 else:
+                    wanted = self._read_definition()
                     admission.before_launch(wanted)
                     qemu = resumption.launch(self._name, self._directory, wanted, undo, incoming=False)
                 opened, devices = qemu.drives(), qemu.devices()
@@ -236,6 +238,10 @@ class Guest:
                 self._record(qemu, started)
                 qemu.unpause()
             undo.pop_all()
+        if not wanted.hardware.is_complete:
+            # The standbys would go on trying the settings of the previous boot.
+            with suppress(OSError):
+                blueprint.obstacle(self._files, self._name, running.describe(qemu, self._directory))
         with suppress(OSError):
             for path in self._state(wanted, run).all_runs() if wanted.state_directory else ():
                 self._delete_if_outdated(path, opened)
@@ -249,25 +255,50 @@ class Guest:
             self._log(f"deleting {path}, which is {'incomplete' if path.suffix == '.partial' else 'outdated'}")
             path.unlink()
 
-    def _find_memory(self, wanted: Settings, note: Note, token: int, loans: ExitStack) -> Memory:
+    def _read_definition(self) -> Settings:
+        wanted = settings.read(self._name)
+        wanted.check_host()
+        return wanted
+
+    def _find_memory(self, note: Note, token: int, loans: ExitStack) -> Memory:
         def read_note() -> Note:
             return runs.latest(self._files, self._name, self._service, token)[0]
 
         if note.holder.ident:
             note, arrival = resumption.find_receiver(self._name, self._service, note, self._ask, read_note, loans)
             return InReceiver(self._files, self._name, self._directory, note, arrival)
-        header = self._find_state(wanted, self._state(wanted, note.run), note)
-        return InFile(self._files, self._name, self._directory, wanted, header)
-
-    def _find_state(self, wanted: Settings, saved: StateFile, note: Note) -> Header:
         if not note.run.ident:
             raise Obsolete("no earlier run is recorded")
+        try:
+            wanted, header = self._find_published_state(note) or self._find_defined_state(note)
+        except TotemdClientError as error:
+            raise Unusable(f"{definition.path_of(blueprint.SUFFIX, self._name)} cannot be read: {error}") from None
+        return InFile(self._files, self._name, self._directory, wanted, header)
+
+    def _read_header(self, chosen: Settings, note: Note) -> Header | None:
+        saved = self._state(chosen, note.run)
         if note.state == str(saved.path):
             # The save is complete, but its last step may have failed.
             with suppress(OSError):
                 saved.publish()
-        if wanted.state_directory and (header := saved.header()):
-            return header
+        return saved.header() if chosen.state_directory else None
+
+    def _find_published_state(self, note: Note) -> tuple[Settings, Header] | None:
+        published = blueprint.read(self._files, self._name)
+        header = self._read_header(published, note) if published else None
+        if published is None or header is None or header.identity != published.identity:
+            return None
+        if not header.digest:
+            # Only the edited definition names the image of a live snapshot.
+            published = replace(published, command=settings.read(self._name).command)
+        return blueprint.with_present_timeouts(self._name, published), header
+
+    def _find_defined_state(self, note: Note) -> tuple[Settings, Header]:
+        """Find a state whose settings are not published, as after a save by release 0.5.0."""
+        wanted = self._read_definition()
+        if header := self._read_header(wanted, note):
+            machine = self._state(wanted, note.run).machine()
+            return blueprint.of_definition(wanted, machine, header.qemu_version), header
         if note.state:
             raise Unusable(f"its state {note.state} is not in the StateDirectory on this node")
         if not wanted.state_directory:
@@ -325,7 +356,7 @@ class Guest:
         """Return why this QEMU can migrate to no node, or "". Raises OSError or OperatorError."""
         if obstacle := mobility.why_not_live(self._name, guest):
             return obstacle
-        return transfer.obstacle(qemu) or sharing.doubt(guest)
+        return transfer.obstacle(qemu) or sharing.doubt(guest) or blueprint.obstacle(self._files, self._name, guest)
 
     def barrier(self, guest: Running, held: Held, target: NodeId) -> Barrier | None:
         """Return why the memory cannot go to this node, as far as its images show. Raises OperatorError."""
@@ -394,12 +425,12 @@ class Guest:
             report(_progress(copied))
 
         started = guest.started
-        digest = started.settings.digest
         request = runs.last_request(self._files, self._service) or started.request
         opened = guest.drives
         describe = partial(
             self._state(started.settings, started.run).describe,
-            digest,
+            guest.settings,
+            guest.settings.digest_for(guest.qemu_version),
             request,
             qemu.version(),
             guest.written,
@@ -419,7 +450,7 @@ class Guest:
         custody.guard(qemu, held)
         handover.invite(Note(started.run), version)
         try:
-            paused_at = handover.copy(qemu, qemu.version(), digest, token, follow)
+            paused_at = handover.copy(qemu, qemu.version(), guest.settings, token, follow)
             qemu.silence_s = orders.CONFIRM_S
             header = encode(describe()).decode().rstrip()
             handover.confirm(paused_at)
@@ -480,7 +511,7 @@ class Guest:
             return
         if may_refuse:
             raise OperatorError(f"{self._name} ignores its power button, and cannot be saved, because {obstacle}")
-        # Such a state resumes once the change is undone, or if the cluster returns in time.
+        # Such a state resumes if the cluster returns in time.
         if not doubt or save():
             self._log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
             qemu.end()
@@ -523,15 +554,23 @@ class Guest:
             guest = running.describe(qemu, self._directory)
             if obstacle := jobs.obstacle(guest.jobs) or mobility.obstacle(guest):
                 return obstacle
+            if obstacle := blueprint.obstacle(self._files, self._name, guest):
+                return obstacle
             was_paused = guest.status == "paused"
             held = holding.enter_context(custody.hold(guest.images))
             # After a live snapshot the definition has to change, and the images decide alone.
-            digest = "" if note.images else started.settings.digest
+            digest = "" if note.images else guest.settings.digest_for(guest.qemu_version)
             request = runs.last_request(self._files, self._service) or started.request
             describe = partial(
-                saved.describe, digest, request, qemu.version(), guest.written, guest.drives, held.source
+                saved.describe,
+                guest.settings,
+                digest,
+                request,
+                qemu.version(),
+                guest.written,
+                guest.drives,
+                held.source,
             )
-            # The temporary image of snapshot=on is gone already, and fails here.
             can_expire = not all(disk.stamp for disk in describe(paused=was_paused).disks)
             qemu.set_kvm_clock()
             custody.guard(qemu, held)

@@ -1,11 +1,14 @@
 """Says why a running guest cannot move live, or cannot be saved. Each function returns "" if nothing is in the way."""
 
+from collections.abc import Sequence
 from contextlib import suppress
+from typing import Final
 
-from totemd.errors import OperatorError
 from totemd.ha.host_files import ENDING
-from totemd.ha.runner.guests.qemu import open_files, settings, state
+from totemd.ha.runner.guests.qemu import open_files, options, state
 from totemd.ha.runner.guests.qemu.running import Running
+
+NO_DIRECTORY: Final = "its definition has no StateDirectory"
 
 
 def why_it_stays(guest: Running) -> str:
@@ -28,36 +31,47 @@ def why_not_live(name: str, guest: Running) -> str:
 def why_not_saved(name: str, guest: Running) -> str:
     """Return why a move would shut the guest down, as far as that is known beforehand."""
     if not guest.started.settings.state_directory:
-        return "its definition has no StateDirectory"
+        return NO_DIRECTORY
     return doubt(name, guest) or obstacle(guest)
 
 
 def doubt(name: str, guest: Running) -> str:
     """Return why a saved state might never be resumed, which would amount to a power cut."""
-    if not guest.note.images and _is_redefined(name, guest):
-        return "its definition has changed"
     with suppress(OSError):
         if ENDING.exists() and not all(state.examine_disk(path).stamp for path in guest.written):
             return "the cluster is shutting down, perhaps for longer than its StateTimeout"
     return ""
 
 
-def _is_redefined(name: str, guest: Running) -> bool:
-    try:
-        return settings.read(name, wait_s=0).digest != guest.started.settings.digest
-    except OperatorError:
-        # The next start compares it.
-        return False
-
-
 def obstacle(guest: Running) -> str:
     """Return why no QEMU could load the guest's state."""
     if guest.status not in ("running", "paused", "io-error"):
         return f"its state in QEMU is {guest.status}"
+    if guest.blocker:
+        return f"QEMU cannot migrate it: {guest.blocker}"
+    if _has_temporary_image(guest.settings.command):
+        return "it writes to a temporary image on this node"
+    return change(guest)
+
+
+def _has_temporary_image(command: Sequence[str]) -> bool:
+    given = list(options.split(command[1:]))
+    drives = [options.properties(option.value or "") for option in given if option.name == "drive"]
+    return any(option.name == "snapshot" for option in given) or any(
+        options.is_on(one.get("snapshot")) for one in drives
+    )
+
+
+def change(guest: Running) -> str:
+    """Return what was changed through the monitor, and no new QEMU can repeat."""
     started = guest.started
     before = {one.device: one.images[0] for one in started.drives}
     now = {one.device: one.images[0] for one in guest.drives}
-    has_other_media = any(now.get(key) not in (before.get(key), *guest.note.images) for key in {*before, *now})
-    if started.devices and (has_other_media or guest.devices != started.devices):
-        return "its devices or media have changed since its start"
+    for cd in guest.settings.hardware.media:
+        before.pop(cd.device, None)
+        now.pop(cd.device, None)
+    if started.devices and guest.devices != started.devices:
+        return "its devices have changed since its start"
+    if started.devices and any(now.get(key) not in (before.get(key), *guest.note.images) for key in {*before, *now}):
+        return "its media have changed since its start, and only a CD from a file can be passed on"
     return ""

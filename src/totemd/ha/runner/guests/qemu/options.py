@@ -14,6 +14,16 @@ SERVER: Final = re.compile(r",server(=on|=yes|=true)?(,|$)")
 _EXCLUSIVE_DEVICE: Final = re.compile(r"(^|driver\W+)(vfio-|vhost-user-|vhost-scsi|tpm-|usb-host|ivshmem-doorbell)")
 OUTPUT: Final = re.compile(rf'(\b(?:file:|unix:|(?:path|logfile|file)(?:=|":\s*")|addr=(?=/)))({VALUE})')
 WRITERS: Final = (*CHARACTER_DEVICES, "vnc", "display", "spice", "trace", "audiodev", "audio")
+SHORT_DRIVES: Final = {
+    **{f"hd{letter}": f"index={index},media=disk" for index, letter in enumerate("abcd")},
+    **{f"fd{letter}": f"if=floppy,index={index}" for index, letter in enumerate("ab")},
+    "cdrom": "index=2,media=cdrom",
+    "pflash": "if=pflash",
+    "sd": "if=sd",
+    "mtdblock": "if=mtd",
+}
+DEVICE_KEYS: Final = r"id|if|index|bus|unit|[rw]error|group|(throttling\.|bps|iops|stats-).*"
+"""The properties of -drive that stay in force when its image is replaced."""
 _PART: Final = re.compile("(?:[^,]|,,)+")
 _FLAGS: Final = re.compile(r"enable-.*|no-.*|nodefaults|nographic|usb|snapshot|mem-prealloc|only-migratable|s")
 """Options without a value. The word after one may be an image."""
@@ -76,6 +86,15 @@ def with_backend(backend: str, value: str, kept_keys: str) -> str:
     """Return `backend`, followed by the properties whose keys match the pattern `kept_keys`."""
     kept = [part for part in _PART.findall(value) if re.fullmatch(kept_keys, part.partition("=")[0])]
     return ",".join([backend, *kept])
+
+
+def with_property(value: str, key: str, text: str) -> str:
+    """Return a device's properties with another value for one key, or without that key if the value is empty."""
+    if value.startswith("{"):
+        others = {other: given for other, given in properties(value).items() if other != key}
+        return json.dumps(others | {key: text} if text else others)
+    kept = [part for part in _PART.findall(value) if part.partition("=")[0] != key]
+    return ",".join([*kept, f"{key}={escaped(text)}"] if text else kept)
 
 
 def is_exclusive(name: str, value: str) -> bool:

@@ -57,6 +57,8 @@ class Order:
     token: int = 0
     """For OPEN, the source's fencing token."""
     digest: str = ""
+    identity: str = ""
+    """That of the guest's settings. Release 0.5.0 sends none, and goes by `digest`."""
     qemu_version: tuple[int, ...] = ()
     layout: str = ""
     """An encoded `Layout`."""

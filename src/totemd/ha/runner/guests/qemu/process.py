@@ -32,7 +32,7 @@ class QemuError(OSError):
     """QEMU has refused a command, or does not answer."""
 
 
-class _Refusal(QemuError):
+class Refusal(QemuError):
     """The command has had no effect."""
 
 
@@ -85,7 +85,7 @@ class Qemu:
             if reply.get("id", ident) != ident:
                 continue
             if "error" in reply:
-                raise _Refusal(f"QEMU refuses {command}: {reply['error']['desc']}")
+                raise Refusal(f"QEMU refuses {command}: {reply['error']['desc']}")
             if "return" in reply:
                 return reply["return"]
 
@@ -178,7 +178,7 @@ class Qemu:
         """Let QEMU keep these descriptors until the guest runs, in place of earlier ones. See `custody`."""
         for number, descriptor in enumerate(descriptors):
             self.ask("getfd", {"fdname": f"{_LENT}{number}"}, [descriptor])
-        with suppress(_Refusal):
+        with suppress(Refusal):
             for number in count(len(descriptors)):
                 self.ask("closefd", {"fdname": f"{_LENT}{number}"})
 
@@ -198,7 +198,7 @@ class Qemu:
         for block in self.ask("query-block"):
             device = block.get("qdev")
             # Flash memory lacks the property.
-            with suppress(_Refusal):
+            with suppress(Refusal):
                 path = os.path.join("/machine/peripheral", device or "")
                 if device and self.ask("qom-get", {"path": path, "property": "share-rw"}):
                     sharing.add(device)
@@ -212,6 +212,10 @@ class Qemu:
         """Return a list that changes when a device is plugged in or removed. It is never empty."""
         paths = ("/machine/peripheral", "/machine/peripheral-anon")
         return tuple(" ".join(sorted(one["name"] for one in self.ask("qom-list", {"path": path}))) for path in paths)
+
+    def blocker(self) -> str:
+        """Return why QEMU would refuse a migration or a save, or ""."""
+        return str(next(iter(self.ask("query-migrate").get("blocked-reasons", ())), ""))
 
     def io_failure(self) -> str:
         """Say what has caused the state "io-error"."""
@@ -288,7 +292,7 @@ class Qemu:
         before, self.may_have_run = self.may_have_run, True
         try:
             self.ask("cont")
-        except _Refusal:
+        except Refusal:
             self.may_have_run = before
             raise
         if regains_access:

@@ -16,10 +16,11 @@ from totemd.ha.core.guests.handover import Mention
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.memory import MIB, format_mib
 from totemd.ha.runner.guests.memory import memory_mib
-from totemd.ha.runner.guests.qemu import diskless, options, receiver_unit, runs, runtime, settings
+from totemd.ha.runner.guests.qemu import blueprint, diskless, hardware, options, receiver_unit, runs, runtime, settings
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.keeper import MESSAGE_BYTES_MAX, STORE_S, Assignment
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
+from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.host import netlink, usage
 
@@ -28,10 +29,9 @@ _PERMANENT: Final = 0x80
 """IFA_F_PERMANENT, which floating addresses lack."""
 
 
-def admit(name: str, service: Definition, provided: Provided) -> Assignment:
+def admit(wanted: Settings, service: Definition, provided: Provided) -> Assignment:
     """Check that this host can receive a guest. Raises Immovable, OperatorError, OSError or TotemdClientError."""
-    wanted = settings.read(name, wait_s=0)
-    if obstacle := diskless.obstacle(wanted, provided):
+    if obstacle := diskless.obstacle(blueprint.resolved(wanted), provided):
         raise Immovable(obstacle)
     check_taps(wanted.command, [interface for _, interface in socket.if_nameindex()])
     _, available_bytes = usage.memory()
@@ -82,15 +82,23 @@ def prepare(order: Order, service: Definition, provided: Provided) -> None:
     """Start a keeper, in place of any earlier one. Raises as `admit` does."""
     with files_at(None, "receiver", STORE_S) as files:
         note, _ = runs.read_note(files, order.guest)
+        published = blueprint.find(files, order.guest, order.identity)
     # A late order must not end the receiver of a newer move.
     if note.mention(order.ident) is not Mention.INVITED:
         raise OperatorError("the move is over")
     receiver_unit.stop(order.guest)
-    assignment = admit(order.guest, service, provided)
-    if assignment.settings.digest != order.digest:
-        raise Immovable("the guest's definition has changed")
+    assignment = admit(published or _as_defined(order), service, provided)
     receiver_unit.start(order.guest)
     (runtime.receiver_directory(order.guest) / "assignment").write_bytes(encode(assignment))
+
+
+def _as_defined(order: Order) -> Settings:
+    """Return the settings of a guest whose source has published none."""
+    wanted = settings.read(order.guest, wait_s=0)
+    if wanted.digest != order.digest:
+        raise Immovable("the definition that the guest has booted with is no longer in the shared files")
+    machine = hardware.machine_as_of(wanted.command, order.qemu_version)
+    return blueprint.of_definition(wanted, machine, order.qemu_version)
 
 
 async def relay(order: Order) -> Reply:

@@ -12,7 +12,7 @@ from totemd.client._files import Files
 from totemd.documents import decode, encode
 from totemd.ha.core.guests.handover import Start, Whereabouts, choose_start
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.guests.qemu import attachment, receiver_unit, runs, runtime
+from totemd.ha.runner.guests.qemu import attachment, blueprint, hardware, receiver_unit, runs, runtime
 from totemd.ha.runner.guests.qemu.keeper import STAYS, Arrival, read_arrival
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, Ask, Order, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
@@ -84,6 +84,8 @@ class InFile:
         return launch(self._name, self._directory, self.settings, undo, incoming=True)
 
     def load(self, qemu: Qemu) -> None:
+        if fault := hardware.cpu_fault(qemu, self.settings.hardware.cpu):
+            raise Unusable(fault)
         qemu.load(self._file.stream(self.header), stays_paused=self.header.paused)
 
     def pass_to(self, run: Run) -> None:
@@ -104,10 +106,10 @@ class InFile:
 
 
 def launch(name: str, directory: Path, settings: Settings, undo: ExitStack, *, incoming: bool) -> Qemu:
-    """Start a new QEMU, which `undo` ends. Raises OSError."""
+    """Start a new QEMU, which `undo` ends. Raises OperatorError or OSError."""
     # A receiver that is of no use may still have the guest's ports.
     receiver_unit.stop(name)
-    qemu = Qemu.launch(directory, settings.command, incoming=incoming)
+    qemu = Qemu.launch(directory, blueprint.resolved(settings).command, incoming=incoming)
     undo.callback(qemu.end)
     return qemu
 

@@ -3,16 +3,20 @@
 It is read from QEMU and the kernel at each use, so it does not matter which release has started the guest.
 """
 
+from contextlib import suppress
 from pathlib import Path
 
-from totemd.ha.runner.guests.qemu import jobs, runtime
+from totemd.documents import encode
+from totemd.ha.host_files import update
+from totemd.ha.runner.guests.qemu import hardware, jobs, media, runtime
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.jobs import Job
 from totemd.ha.runner.guests.qemu.open_files import Images
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Note
 from totemd.ha.runner.guests.qemu.runtime import Started
-from totemd.record import record
+from totemd.ha.runner.guests.qemu.settings import Hardware, Settings
+from totemd.record import record, replace
 
 
 @record
@@ -20,6 +24,9 @@ class Running:
     """A guest as it is now."""
 
     started: Started
+    settings: Settings
+    """The definition that it has booted with, and its present hardware."""
+    qemu_version: tuple[int, ...]
     status: str
     """Its run state in QEMU, such as "running"."""
     drives: tuple[Drive, ...]
@@ -30,6 +37,8 @@ class Running:
     """Its `read` gives the identity and size of each open file. That is left to the user, because it may hang."""
     jobs: tuple[Job, ...]
     has_kvm: bool
+    blocker: str
+    """Why QEMU can neither migrate nor save it, or ""."""
 
     @property
     def note(self) -> Note:
@@ -37,10 +46,36 @@ class Running:
         return Note(self.started.run, self.started.new_images(self.drives))
 
 
+def _completed(qemu: Qemu, directory: Path) -> Started:
+    """Read the machine type and the CPU only once after a boot. They never change, and each move passes them on."""
+    started = runtime.read_started(directory)
+    known = started.settings.hardware
+    if known.is_complete:
+        return started
+    version = known.qemu_version or qemu.version()
+    found = Hardware(hardware.read_machine(qemu), version, hardware.read_cpu(qemu), is_complete=True)
+    started = replace(started, settings=replace(started.settings, hardware=found))
+    with suppress(OSError):
+        update(directory / "started", encode(started).decode())
+    return started
+
+
+def _with_present_media(qemu: Qemu, started: Started) -> Settings:
+    first = started.settings
+    # Release 0.3.0 has not recorded what the drives had at first.
+    if not started.devices:
+        return first
+    changes = media.read(qemu, first.command, started.drives, first.hardware.media)
+    return replace(first, hardware=replace(first.hardware, media=tuple(changes)))
+
+
 def describe(qemu: Qemu, directory: Path) -> Running:
     """Look at the guest whose unit has this runtime directory. Raises OSError."""
+    started = _completed(qemu, directory)
     return Running(
-        started=runtime.read_started(directory),
+        started=started,
+        settings=_with_present_media(qemu, started),
+        qemu_version=qemu.version(),
         status=qemu.status(),
         drives=qemu.drives(),
         devices=qemu.devices(),
@@ -48,4 +83,5 @@ def describe(qemu: Qemu, directory: Path) -> Running:
         images=qemu.images(),
         jobs=jobs.read(qemu),
         has_kvm=qemu.ask("query-kvm")["enabled"],
+        blocker=qemu.blocker(),
     )

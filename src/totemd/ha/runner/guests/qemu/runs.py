@@ -97,6 +97,12 @@ def read_note(files: Files, name: str) -> tuple[Note, int]:
         return Note(Run()), entry.version
 
 
+def version_of(files: Files, path: str) -> int:
+    """Return the version of a shared file, or 0 if it does not exist. Raises TotemdClientError."""
+    entry = get(files, path)
+    return entry.version if entry else 0
+
+
 def swap_note(files: Files, name: str, note: Note, version: int) -> int:
     """Replace this version of the note, and return the new one. Raises TotemdClientError."""
     return files.put(definition.path_of("note", name), encode(note), if_version=version, mode=0o600)

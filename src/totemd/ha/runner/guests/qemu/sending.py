@@ -14,6 +14,7 @@ from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Holder, Note
+from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ids import NodeId
 from totemd.ownership.migration import Durations
 from totemd.record import replace
@@ -45,7 +46,12 @@ class Handover:
         self._version = runs.swap_note(self._files, self._order.guest, invitation, version)
 
     def copy(
-        self, qemu: Qemu, version: tuple[int, ...], digest: str, token: int, report: Callable[[transfer.Progress], None]
+        self,
+        qemu: Qemu,
+        version: tuple[int, ...],
+        running: Settings,
+        token: int,
+        report: Callable[[transfer.Progress], None],
     ) -> float:
         """Copy all memory into a new receiver. Return when the guest stopped. It last ran in this `version` of QEMU."""
         assert self._version
@@ -54,7 +60,8 @@ class Handover:
         order = replace(
             self._order,
             token=token,
-            digest=digest,
+            digest=running.digest_for(version),
+            identity=running.identity,
             qemu_version=version,
             layout=encode(diskless.describe(qemu)).decode().rstrip(),
             public_key=share.public_key,

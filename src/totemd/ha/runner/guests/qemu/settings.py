@@ -8,9 +8,12 @@ import shutil
 from collections.abc import Iterable
 from typing import Final
 
+from totemd.documents import encode
 from totemd.durations import Duration, InvalidDuration
 from totemd.errors import OperatorError
 from totemd.ha.runner.guests import definition
+from totemd.ha.runner.guests.qemu.hardware import Cpu, has_open_cpu, written_machine
+from totemd.ha.runner.guests.qemu.media import Change
 from totemd.record import record
 
 KIND: Final = "qemu"
@@ -28,6 +31,19 @@ _RESERVED: Final = {
 
 
 @record
+class Hardware:
+    """What a running guest has, and its definition does not say."""
+
+    machine: str = ""
+    qemu_version: tuple[int, ...] = ()
+    """That of the QEMU which has chosen the machine type and the CPU."""
+    cpu: Cpu = Cpu()
+    media: tuple[Change, ...] = ()
+    is_complete: bool = False
+    """Whether the machine type and the CPU have been read from a QEMU that ran the guest."""
+
+
+@record
 class Settings:
     """A parsed definition. Without a `state_directory`, a move does not keep the guest's memory."""
 
@@ -36,11 +52,31 @@ class Settings:
     shutdown_timeout_s: int = SHUTDOWN_TIMEOUT_S
     state_timeout_s: int = STATE_TIMEOUT_S
     """How long a state stays usable if a disk does not show whether it has been written."""
+    hardware: Hardware = Hardware()
+    """Empty until the guest has booted. `blueprint.resolved` puts it into the command."""
 
     @property
     def digest(self) -> str:
-        """Identifies the settings that must stay the same from a save to its resume."""
+        """Identifies the definition, apart from its timeouts."""
         return hashlib.sha256(json.dumps([self.state_directory, *self.command]).encode()).hexdigest()
+
+    @property
+    def identity(self) -> str:
+        """Identifies what must stay the same from a save to its resume."""
+        return hashlib.sha256(self.digest.encode() + encode(self.hardware).rstrip()).hexdigest()
+
+    @property
+    def has_aliases(self) -> bool:
+        """Whether the definition may mean another machine to another version of QEMU."""
+        return written_machine(self.command) != self.hardware.machine or has_open_cpu(self.command)
+
+    def is_as_defined(self, qemu_version: tuple[int, ...]) -> bool:
+        """Return whether this version of QEMU would build the guest's machine from the definition alone."""
+        return not self.hardware.media and (qemu_version == self.hardware.qemu_version or not self.has_aliases)
+
+    def digest_for(self, qemu_version: tuple[int, ...]) -> str:
+        """Return what release 0.5.0 compares with the definition's digest, so that it refuses what it cannot build."""
+        return self.digest if self.is_as_defined(qemu_version) else self.identity
 
     def names(self, text: str) -> bool:
         """Return whether a path, an address or an option occurs in the command."""

@@ -16,6 +16,7 @@ from typing import BinaryIO, Final
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.runner.guests.qemu import hardware
 from totemd.ha.runner.guests.qemu.drives import Drive, Source, differences, is_url, marked
 from totemd.ha.runner.guests.qemu.open_files import identify
 from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
@@ -29,6 +30,7 @@ from totemd.services.questions.clocks import Reading, time_between
 
 HEADER_BYTES: Final = 65536
 FINISH_S: Final = 30.0
+_STREAM_START_BYTES: Final = 256
 
 
 class Unusable(OperatorError):
@@ -69,6 +71,8 @@ class Header:
     uptime_s: int = 0
     clocks: tuple[Reading, ...] = ()
     """The members' clocks at the save, if a disk has no stamp."""
+    identity: str = ""
+    """That of the guest's settings. Release 0.5.0 records none, and goes by `digest`."""
 
     def age_s(self, clocks: Sequence[Reading]) -> float:
         """Return the time since the save, given the members' clocks. Only the date spans a restart of them all."""
@@ -130,6 +134,7 @@ class StateFile:
 
     def describe(
         self,
+        running: Settings,
         digest: str,
         request: int,
         version: tuple[int, ...],
@@ -145,7 +150,7 @@ class StateFile:
         now = int(time.time())
         stream = self.size, self.checksum
         header = Header(self._run, digest, version, stamped, now, request, *stream, marked(drives, source), paused)
-        return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()), clocks=clocks)
+        return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()), clocks=clocks, identity=running.identity)
 
     def seal(self, header: Header) -> None:
         """Complete the temporary file, and make it durable."""
@@ -206,6 +211,12 @@ class StateFile:
             raise Unusable("its saved state has the wrong size")
         return header
 
+    def machine(self) -> str:
+        """Return the machine type that the stream names, or ""."""
+        with self._open() as file:
+            file.seek(HEADER_BYTES)
+            return hardware.machine_in(file.read(_STREAM_START_BYTES))
+
     def stream(self, header: Header) -> Iterator[bytes]:
         """Yield the stream. Raise Unusable at its end if it is damaged."""
         checksum = 0
@@ -233,8 +244,8 @@ def is_of_other_disks(path: Path, opened: Sequence[Drive]) -> bool:
 
 def check(header: Header, wanted: Settings, service: Definition, clocks: Sequence[Reading] = ()) -> None:
     """Raise Unusable or Obsolete if the definition or a disk may have changed since the save."""
-    if header.digest not in ("", wanted.digest):
-        raise Unusable("its definition has changed since its state was saved")
+    if header.digest not in ("", wanted.digest, wanted.identity):
+        raise Unusable("the definition that it was saved with is no longer in the shared files")
     # After `service stop`, an administrator may work on the disk.
     stayed_started = 0 < (service.started_since or service.request) <= header.request <= service.request
     # A stopped service is started only to finish a live move, and the stop waits for that.

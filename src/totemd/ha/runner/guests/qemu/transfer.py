@@ -83,8 +83,6 @@ class Sent:
 
 def obstacle(qemu: Qemu) -> str:
     """Return why QEMU cannot copy the memory of this guest while it runs, or ""."""
-    if reasons := qemu.ask("query-migrate").get("blocked-reasons"):
-        return f"QEMU cannot migrate it: {reasons[0]}"
     # QEMU marks such an image as it opens it, and the image would no longer match the memory's record of it.
     for node in qemu.ask("query-named-block-nodes"):
         if not node["ro"] and any(bitmap["persistent"] for bitmap in node.get("dirty-bitmaps", ())):

@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import OperatorError
-from totemd.ha.runner.guests.qemu import options
+from totemd.ha.runner.guests.qemu import blueprint, hardware, options
+from totemd.ha.runner.guests.qemu.hardware import Cpu
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.record import record
@@ -41,7 +42,7 @@ class Provided:
 
 def circumstances(wanted: Settings) -> object:
     """Return a value that changes with the usual causes of a failed trial. It is much cheaper than one."""
-    text = ",".join([wanted.state_directory, *wanted.command])
+    text = ",".join([wanted.state_directory, *wanted.command, *(cd.image for cd in wanted.hardware.media)])
     programs = (shutil.which(wanted.command[0]) or "", "/etc/qemu/bridge.conf")
     return (
         wanted,
@@ -54,6 +55,7 @@ def circumstances(wanted: Settings) -> object:
 def run(directory: Path, wanted: Settings, provided: Provided) -> tuple[int, ...]:
     """Return QEMU's version, or raise OperatorError or OSError. `directory` is the unit's runtime directory."""
     wanted.check_host(provided.mounts)
+    wanted = blueprint.resolved(wanted)
     scratch = directory.with_name(f"{directory.name}.trial")
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(0o700)
@@ -63,12 +65,13 @@ def run(directory: Path, wanted: Settings, provided: Provided) -> tuple[int, ...
         absent = (f"{directory}/", f"/var{directory}/", *provided.mounts)
         rewriter = Rewriter(scratch, ("/",) if is_opaque else absent)
         command = [wanted.command[0], *rewriter.arguments(wanted.command[1:])]
-        return (None if is_opaque else build_machine(scratch, command, provided.mounts)) or _parse_options(command)
+        version = None if is_opaque else build_machine(scratch, command, provided.mounts, wanted.hardware.cpu)
+        return version or _parse_options(command)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str]) -> tuple[int, ...] | None:
+def build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str], cpu: Cpu) -> tuple[int, ...] | None:
     """Return QEMU's version, or None if it needs one of the `mounts`. Raise OperatorError with its complaint."""
     with (scratch / "log").open("w+b") as log, closing(Qemu.launch(scratch, command, incoming=True, log=log)) as qemu:
         try:
@@ -77,6 +80,8 @@ def build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str]) 
             with suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, qemu.pid, 0)
                 Path(f"/proc/{qemu.pid}/oom_score_adj").write_text("1000")
+            if fault := hardware.cpu_fault(qemu, cpu):
+                raise OperatorError(fault)
             return qemu.version()
         except QemuError as error:
             log.seek(0)

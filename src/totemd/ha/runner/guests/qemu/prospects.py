@@ -1,0 +1,66 @@
+"""Announces what the next planned move or boot would do to a running guest."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+from totemd.ha.core.model.conditions import EVIDENCE_LENGTH_MAX, Condition
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.warning_kinds import COLD_MOVE, NOT_LIVE, PENDING_EDIT
+from totemd.ha.runner.guests.qemu import custody, mobility, orders, sharing
+from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
+from totemd.ha.runner.guests.qemu.running import Running
+from totemd.ids import NodeId
+
+
+class _NoTarget(Exception):
+    """The node has no runner or lacks an image, and so would not get the guest."""
+
+
+def not_live(name: str, why_not_live: str, why_not_saved: str) -> Condition:
+    """Word the dry run's answers as a warning."""
+    if why_not_saved:
+        reasons = ", and ".join(dict.fromkeys([why_not_live, why_not_saved]))
+        text = f"a planned move would shut the guest down and boot it cold, because {reasons}"
+    else:
+        text = f"a planned move would not be live: the guest would be saved and resumed, because {why_not_live}"
+    return Condition(NOT_LIVE, name, text[:EVIDENCE_LENGTH_MAX])
+
+
+def of_move(
+    name: str, service: Definition, guest: Running, why_not_live: str, why_not_saved: str
+) -> Iterator[Condition]:
+    """Yield the owner's warnings, given its answers to a dry run."""
+    # A pause has a warning of its own, and a guest that is confined to one node is only ever saved.
+    is_save_expected = guest.status != "running" or len(service.allow) == 1
+    if not why_not_live or (is_save_expected and not why_not_saved):
+        return
+    warning = not_live(name, why_not_live, why_not_saved)
+    yield warning
+    # Accepting what the definition implies must not hide a later hot-plug.
+    if warning.id in service.acknowledged and (change := mobility.change(guest)):
+        yield Condition(COLD_MOVE, name, f"a planned move would boot the guest cold, because {change}")
+
+
+def other_images(name: str, service_name: str, service: Definition, guest: Running, members: Iterable[NodeId]) -> str:
+    """Return what a possible target has in place of the guest's images, or "". Raises OSError or OperatorError."""
+
+    def ask(nodeid: NodeId, order: Order, timeout_s: float) -> Reply:
+        reply = orders.ask(nodeid, order, timeout_s)
+        if reply.verdict is not Verdict.DONE:
+            raise _NoTarget
+        return reply
+
+    with custody.hold(guest.images) as held:
+        for target in members:
+            with suppress(_NoTarget):
+                is_allowed = target in (service.allow or (target,))
+                if is_allowed and (cause := sharing.obstacle(guest, held, service_name, name, target, ask)):
+                    return cause
+    return ""
+
+
+def pending_edit(service_name: str, text: str) -> Condition:
+    """It has no subject, and so is no warning."""
+    return Condition(
+        PENDING_EDIT, "", text, remedy=f"to boot it from that file: totemctl service restart {service_name}"
+    )
