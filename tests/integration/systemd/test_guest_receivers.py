@@ -150,7 +150,7 @@ def test_a_replaced_image_is_critical_and_is_rescued_as_the_manual_says(hosts):
     hosts.wait("health reports it", lambda: "no longer leads" in health(), 30)
     assert "CRITICAL" in health()
     assert "replaced-image:vm1" in hosts.shell(target, "totemctl service status vm1 --json", check=False)
-    assert '"refused"' in move(hosts, target, "--dry-run --json")
+    assert "the guest keeps running" in move(hosts, target, "--dry-run")
     assert "no longer leads" in move(hosts, target)
     assert "no longer leads" in hosts.shell(source, f"! totemctl node drain {source} 2>&1", timeout_s=120)
     hosts.shell(source, f"totemctl node undrain {source}")
@@ -208,7 +208,7 @@ def test_without_a_state_directory_a_guest_moves_live_unless_each_node_has_its_o
     for name in NAMES:
         hosts.shell(name, "truncate -s 1M /lab/shared/data.raw /opt/data.raw")
     target = redefine("$a -drive file=/opt/data.raw,format=raw,if=virtio")
-    assert '"refused"' in move(hosts, target, "--dry-run --json")
+    assert "the guest keeps running" in move(hosts, target, "--dry-run")
     assert "/opt/data.raw is another file" in move(hosts, target, "--save")
     target = redefine("/data.raw/d")
     target = redefine("/^StateDirectory/d; $a -drive file=/lab/shared/data.raw,format=raw,if=virtio")
