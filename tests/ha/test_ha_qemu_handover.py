@@ -1,5 +1,6 @@
 """The hand-over of a running guest, with a real store and real keepers, and models of QEMU and systemd."""
 
+import json
 import os
 import shutil
 import socket
@@ -11,7 +12,7 @@ from contextlib import suppress
 
 import pytest
 import trio
-from test_ha_qemu import RUN, TOKEN, Crash, Model, Patched, World
+from test_ha_qemu import RUN, RUNNING, TOKEN, Crash, Model, Patched, World
 
 from lonely_files import LonelyFiles
 from totemd.client import ConnectionLost, TotemdClientError, open_files
@@ -24,6 +25,7 @@ from totemd.ha.runner.guests.qemu import (
     attendant,
     complaints,
     diskless,
+    hardware,
     jobs,
     keeper,
     lifecycle,
@@ -149,6 +151,7 @@ class Nodes(World):
             self.receivers[pid].unit = unit
 
     def _launch_receiver(self, plan):
+        self.command = plan.command
         self.receivers[self.here.nodeid] = Receiver(self, self.here.nodeid)
         return self.receivers[self.here.nodeid]
 
@@ -555,6 +558,37 @@ def test_a_receiver_that_was_cut_off_ends_after_the_boot_elsewhere(nodes, monkey
     assert not nodes.start_on(3)
     assert not nodes.is_unwanted()
     assert nodes.is_unwanted()
+
+
+def test_a_guest_that_release_0_5_has_started_moves_live_without_its_definition(nodes):
+    path = nodes.directory / "started"
+    started = json.loads(path.read_text())
+    del started["settings"]["hardware"]
+    path.write_text(json.dumps(started))
+    nodes.files.remove(RUNNING)
+    nodes.files.remove("/guests/vm.qemu")
+    nodes.migrate()
+    assert nodes.command == ("kvm", "-machine", "type=pc-q35-7.2")
+    assert nodes.start_on(TARGET)
+
+
+def test_an_order_of_release_0_5_gets_the_definition_as_the_sources_qemu_has_read_it(nodes, monkeypatch):
+    monkeypatch.setattr(
+        nodes.guest, "_ask", lambda to, order, wait_s: nodes.ask(to, replace(order, identity=""), wait_s)
+    )
+    nodes.define("kvm -m 2G")
+    with pytest.raises(Immovable, match="no longer in the shared files"):
+        nodes.migrate()
+    nodes.define()
+    nodes.migrate()
+    assert nodes.command == ("kvm", "-machine", "type=pc-i440fx-7.2")
+
+
+def test_a_receiver_whose_cpu_lacks_a_feature_gets_no_memory(nodes, monkeypatch):
+    monkeypatch.setattr(hardware, "cpu_fault", lambda qemu, cpu: "it lacks avx2")
+    with pytest.raises(Immovable, match="it lacks avx2"):
+        nodes.migrate()
+    assert (nodes.qemu.state, nodes.receivers[TARGET].memory) == ("running", None)
 
 
 def test_orders_of_another_move_leave_a_receiver_alone(nodes):

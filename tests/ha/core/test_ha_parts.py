@@ -339,6 +339,26 @@ def test_a_running_guest_moves_only_to_a_qemu_that_is_known_to_be_as_new(cluster
         assert candidates == ([1, 2] if target >= source else [1])
 
 
+@pytest.mark.parametrize(
+    ("guest", "qemu_version", "suits_older"),
+    [
+        (Exposure(qemu_version=(7, 2)), (10, 0), True),
+        (Exposure(qemu_version=(7, 2), has_aliases=True), (7, 2), True),
+        (Exposure(qemu_version=(7, 2), has_aliases=True), (10, 0), False),
+        (Exposure(qemu_version=(7, 2), needs_record=True), (7, 2), False),
+    ],
+)
+def test_a_guest_moves_to_release_0_5_only_if_its_definition_describes_it(cluster, guest, qemu_version, suits_older):
+    """[MIG-15]"""
+    cluster.put(f"{OWNERS}/web", encode(OwnerRecord(cluster.nodes[1].me, Terms())))
+    for version, suits in {"0.5.0": suits_older, "0.6.0": True}.items():
+        for nodeid, exposure in {1: guest, 2: Exposure(qemu_version=qemu_version)}.items():
+            services = (Fitness("web", exposure=exposure),)
+            report = replace(cluster.snapshot.reports[nodeid], services=services, version=version)
+            cluster.put(f"{NODES}/{nodeid}", encode(report))
+        assert (2 in place(cluster, replace(WEB, allow=(1, 2))).eligibility.candidates) == suits
+
+
 def test_a_claim_gives_its_true_reason(cluster):
     held = OwnerRecord(cluster.nodes[1].me, Terms(), tenure=2)
     released = OwnerRecord(Contender("", 1), Terms(), reason="a drain")

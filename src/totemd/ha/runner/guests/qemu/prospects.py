@@ -62,5 +62,5 @@ def other_images(name: str, service_name: str, service: Definition, guest: Runni
 def pending_edit(service_name: str, text: str) -> Condition:
     """It has no subject, and so is no warning."""
     return Condition(
-        PENDING_EDIT, "", text, remedy=f"to boot it from that file: totemctl service restart {service_name}"
+        PENDING_EDIT, "", text, remedy=f"once the file is right, apply it with: totemctl service restart {service_name}"
     )
