@@ -21,6 +21,7 @@ from totemd_lab.failover.migration.moves import Move
 from totemd_lab.failover.migration.rounds import save_evidence, say, settle
 from totemd_lab.judges.guests import (
     ANNOUNCE_BOOT,
+    EXPLAIN_OUTAGE,
     Copy,
     Departure,
     Fate,
@@ -44,6 +45,8 @@ _NOTICE_S = 7
 """How long health may take to show a change. Like all waits, it is multiplied by the lab's SLOWNESS."""
 _COMMAND_S = 60
 _REST_S = 15
+_OUTAGE_S = 12
+"""A guest that has stood still for this long, with a finding that says why, counts as down."""
 _DRY_RUNS = 3
 _ODD_LEAD = 3
 """Keeps two successive seeds from having the same cases."""
@@ -307,6 +310,8 @@ class _Trip:
 
         def is_at_rest() -> bool:
             check_copies(hosts.sightings())
+            if not hosts.ran_on(time.monotonic() - _OUTAGE_S) and EXPLAIN_OUTAGE & hosts.findings(target):
+                return True
             counted = len(hosts.reports())
             service = hosts.service(target)
             migration = service.get("migration")
