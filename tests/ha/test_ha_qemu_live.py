@@ -269,6 +269,13 @@ def test_a_moved_disk_can_grow_and_have_a_snapshot(hosts):
     assert (image["backing-filename"], image["virtual-size"]) == (f"{hosts.mount}/boot.raw", 2 * MIB)
 
 
+def test_a_disk_that_was_grown_without_telling_qemu_moves(hosts):
+    qemu = hosts.boot()
+    os.truncate(hosts.mount / "boot.raw", 2 * MIB)
+    qemu = hosts.move(qemu)
+    assert qemu.ask("query-block")[0]["inserted"]["image"]["virtual-size"] == 2 * MIB
+
+
 def test_a_failed_attach_keeps_the_memory_and_closes_the_images(hosts):
     image = hosts.mount / "data"
     image.write_bytes(bytes(MIB))

@@ -328,8 +328,8 @@ def test_a_receiver_takes_only_an_encrypted_stream(tmp_path, connection):
     assert channel._greeting(KEY).hex() not in (tmp_path / "keys.psk").read_text()
 
 
-def test_an_image_of_another_size_is_not_attached(tmp_path, monkeypatch):
-    slot = Slot("", "/vda", "top", 512)
+def test_an_image_of_a_smaller_size_is_not_attached(tmp_path, monkeypatch):
+    slot = Slot("", "/vda", "top", 2048)
     monkeypatch.setattr(attachment, "describe", lambda qemu: Layout((Slot("", "/vda", "top", 1024),)))
     monkeypatch.setattr(attachment, "detach", lambda qemu, plan: None)
     with pytest.raises(QemuError, match="has 1024 bytes here"):

@@ -159,7 +159,8 @@ def _open_images(qemu: Qemu, plan: Plan) -> None:
     for medium in plan.media:
         source = medium.slot
         size = slots[source.device].size
-        if size != source.size:
+        # QEMU does not notice when a file or volume grows under it. The guest has used only the size that it knew.
+        if size < source.size:
             raise QemuError(f"the drive {source.name or source.node} has {size} bytes here, but had {source.size}")
 
 
