@@ -11,6 +11,7 @@ from fake_daemon import STATUS
 from totemd.client.records import HistoryEvent, Node, decode_status
 from totemd.record import replace
 from totemd.web import charts
+from totemd.web.actions import action
 from totemd.web.api.limits import BURST, CLIENTS_MAX, REQUESTS_PER_S, RateLimiter
 from totemd.web.incidents import group_by_incident
 
@@ -109,3 +110,9 @@ def test_lines_stay_inside_their_chart(values):
         for x, y in re.findall(r"([-\d.]+),([-\d.]+)", chart.path):
             assert 0 <= float(x) <= charts.WIDTH
             assert 0 <= float(y) <= charts.HEIGHT
+
+
+def test_a_button_gives_an_option_in_the_query_and_spells_its_flag():
+    offered = action("start_service", name="vm", ask=(), discard_memory=True)
+    assert offered.request == "POST /services/vm/start?discard_memory=true"
+    assert offered.command == "totemctl service start vm --discard-memory"

@@ -78,10 +78,11 @@ def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **gi
             path = path.replace(in_path[0], quote(str(given[name]), safe="/" if in_path[1] else ""))
         else:
             body[name] = given[name]
-    command += "".join(f" --{name}" for name, value in body.items() if value is True)
+    command += "".join(f" --{name.replace('_', '-')}" for name, value in body.items() if value is True)
     if "name" in given:
         command = re.sub(r"\bNAME\b", lambda _: shlex.quote(given["name"]), command, count=1)
-    if body and location == "query":
+    in_query = {each.api_name for each in found.arguments if each.field.in_query}
+    if body and (location == "query" or in_query.issuperset(body)):
         query = {name: str(value).lower() if isinstance(value, bool) else value for name, value in body.items()}
         path, body = f"{path}?{urlencode(query)}", {}
     is_long = found.declared.right.startswith("config_") or any(

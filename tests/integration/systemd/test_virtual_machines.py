@@ -4,6 +4,7 @@ The judge is outside the product: the kernel's list of processes, and what tests
 TOTEMD_GUEST_MOVES and TOTEMD_GUEST_SEED select the generated moves.
 """
 
+import fcntl
 import json
 import os
 import random
@@ -505,12 +506,30 @@ def test_a_state_that_qemu_rejects_stays_until_it_is_discarded_as_advised(site, 
     site.wait("the finding has gone", lambda: "unloadable-state" not in json.dumps(site.service()))
 
 
+def test_a_dead_hosts_lock_is_named_and_never_broken(site):
+    node, boot = site.redefine()
+    site.shell(node, "totemctl service stop vm1")
+    with (site.shared / "vm1.raw").open("rb") as image:
+        # No host can see this process, so it stands for a file server that keeps the locks of a QEMU.
+        for offset in (100, 101, 201):
+            fcntl.fcntl(image, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, offset, 1, 0))
+        site.wait_for_status("would not start: another host.*has a lock on /srv/guests/vm1.raw")
+        output = site.shell(node, "! totemctl service start vm1 2>&1", timeout_s=120)
+        assert "cannot start, because another host" in output
+        assert "check /guests" not in output
+        assert not site.copies()
+    site.shell(node, "totemctl service start vm1")
+    assert site.counts_on(*NAMES)[1] == boot + 1
+    site.wait("the trials pass", lambda: "unstartable" not in json.dumps(site.service()))
+
+
 @pytest.mark.parametrize("method", ["live", "saved"])
 def test_a_block_job_holds_up_moves_and_is_cancelled_by_a_shutdown(site, method):
     node, boot = site.redefine(MONITOR, "" if method == "live" else SAVED)
+    manner = "" if method == "live" else " --save"
     mirror = "drive_mirror -f virtio0 /srv/guests/copy.raw raw"
     site.monitor(node, mirror)
-    for command in ("service move vm1", "service move vm1 --save", f"node drain {node}"):
+    for command in ("service move vm1", "service move vm1 --save", f"node drain {node}{manner}"):
         for option in ("--dry-run", ""):
             assert "block job virtio0 (mirror)" in site.shell(node, f"! totemctl {command} {option} 2>&1")
     assert "mirror" in site.monitor(node, "info block-jobs")
@@ -519,6 +538,7 @@ def test_a_block_job_holds_up_moves_and_is_cancelled_by_a_shutdown(site, method)
     assert (same, site.has_moved_live(node)) == (boot, method == "live")
     site.shell(node, f"totemctl node undrain {node}")
     site.monitor(second, mirror)
+    site.shell(second, "mkdir -p /var/log/journal && systemctl restart systemd-journald && journalctl --flush")
     with faults.stopped(site.node(second)):
         third, same = site.counts_on(*others(second))
         assert (same, site.has_moved_live(second, on=third)) == (boot, method == "live")

@@ -32,6 +32,7 @@ from totemd.ha.runner.guests.qemu import (
     diskless,
     emulation,
     jobs,
+    locks,
     mobility,
     orders,
     prospects,
@@ -560,7 +561,16 @@ class _Guest:
                     holds_s = FAILED_TRIAL_S
             self._circumstances, self._expires_at = circumstances, clock() + holds_s
         forecast = self.lookout.forecast(defined) if defined else ()
-        return replace(self._verdict, conditions=self._verdict.conditions + forecast)
+        # A lock can go at any moment, so this result is not kept.
+        verdict = self._failure(lock) if (lock := self._find_lock(wanted)) else self._verdict
+        return replace(verdict, conditions=verdict.conditions + forecast)
+
+    def _find_lock(self, wanted: settings.Settings) -> str:
+        if self.lookout.service is None:
+            return ""
+        service, _ = self.lookout.service
+        with files_at(None, "guest", _ANSWER_S) as files:
+            return locks.obstacle_without_owner(files, service, wanted)
 
     def _try_boot(self, edited: settings.Settings, provided: trial.Provided) -> Condition | None:
         try:

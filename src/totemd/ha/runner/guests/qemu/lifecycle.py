@@ -28,6 +28,7 @@ from totemd.ha.runner.guests.qemu import (
     drives,
     jobs,
     keeper,
+    locks,
     mobility,
     open_files,
     orders,
@@ -321,12 +322,20 @@ class Guest:
         try:
             yield
         except _Failed as failure:
+            if lock := self._find_lock():
+                raise OperatorError(f"{self._name} cannot start, because {lock}") from None
             if not failure.has_state:
                 path = definition.path_of(KIND, self._name)
                 raise OperatorError(f"{failure}; see its messages above, and check {path}") from None
             unloadable.note(self._files, self._directory, self._name, self._service, str(failure))
             remedy = unloadable.remedy(self._service)
             raise OperatorError(f"{self._name} cannot resume here: {failure}; {remedy}") from None
+
+    def _find_lock(self) -> str:
+        try:
+            return locks.obstacle(settings.read(self._name, wait_s=0))
+        except OperatorError:
+            return ""
 
     def _record(self, qemu: Qemu, started: Started) -> None:
         with suppress(OSError):
