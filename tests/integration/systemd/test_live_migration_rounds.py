@@ -33,6 +33,7 @@ ON_A_DIRECTORY = {
 }
 ON_ITS_OWN_MOUNT = {
     "replace-backing@copying": "refused",
+    "grow-file@move": "live",
     "edit-memory@drain": "live",
     "medium-eject@save": "saved",
     "plug-device@move": "cold",
