@@ -437,7 +437,7 @@ class _Guest:
                 reception.admit(self._published() or settings.read(self.name, wait_s=0), service, provided)
             return Obstacles()
         mover, guest, found = self._own_obstacles(name, provided)
-        if cause := mobility.why_it_stays(guest):
+        if cause := mobility.why_it_stays(guest) or mobility.diversion(self.name, guest.note):
             # Release 0.5.0 reads only the first two.
             return Obstacles(cause, cause, why_it_stays=cause)
         with custody.hold(guest.images) as held:
@@ -618,7 +618,7 @@ class _Guest:
         if note != self._note:
             with files_at(None, "guest", _ANSWER_S) as files:
                 self._note = note if runs.write_note(files, self.name, note) else None
-        if note.images and (text := settings.omission(self.name, note.images)):
+        if text := mobility.diversion(self.name, note):
             yield Condition(DIVERTED, self.name, f"the guest can neither move nor start again, because {text}")
 
     def _pause(self, qemu: Qemu, started: runtime.Started) -> Iterator[Condition]:

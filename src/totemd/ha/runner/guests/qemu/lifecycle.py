@@ -502,7 +502,7 @@ class Guest:
             # Without quorum this waits, and the little time that is left then belongs to the guest.
             if note.images:
                 runs.write_note(self._files, self._name, note)
-        if may_refuse and note.images and (text := settings.omission(self._name, note.images)):
+        if may_refuse and (text := mobility.diversion(self._name, note)):
             raise OperatorError(text)
         save = partial(self._save, qemu, started, note)
         obstacle = ""

@@ -5,8 +5,9 @@ from contextlib import suppress
 from typing import Final
 
 from totemd.ha.host_files import ENDING
-from totemd.ha.runner.guests.qemu import open_files, options, state
+from totemd.ha.runner.guests.qemu import open_files, options, settings, state
 from totemd.ha.runner.guests.qemu.running import Running
+from totemd.ha.runner.guests.qemu.runs import Note
 
 NO_DIRECTORY: Final = "its definition has no StateDirectory"
 
@@ -15,6 +16,11 @@ def why_it_stays(guest: Running) -> str:
     """Return why a planned move is refused, although the guest could be shut down. Raises OSError."""
     replaced = open_files.first_replaced(guest.images.read())
     return replaced.replacement if replaced else ""
+
+
+def diversion(name: str, note: Note) -> str:
+    """Return why a move is refused until the definition names the guest's new images. Raises OperatorError."""
+    return settings.omission(name, note.images) if note.images else ""
 
 
 def why_not_live(name: str, guest: Running) -> str:
