@@ -291,3 +291,10 @@ def test_services_move_before_their_node_is_removed_and_status_works_without_quo
 def test_the_manual_explains_every_state():
     page = (Path(__file__).parents[3] / "docs/service-reference.md").read_text().lower()
     assert [state for state, text in STATES.items() if f"| `{state}` | {text}. |" not in page] == []
+
+
+def test_the_advice_of_a_refused_boot_works_before_any_node_has_reported_the_clash(site):
+    site.ctl("service add vm --unit ha-qemu@vm.service --grace 60 --no-wait")
+    assert site.changes("service acknowledge vm shared-disk:vm")
+    assert not site.changes("service acknowledge vm"), "only by name"
+    assert "has no warning" in site.ctl("service acknowledge vm duplicate-mac:other", 1).err

@@ -43,6 +43,11 @@ def test_a_copy_starts_on_no_node_until_the_risk_is_accepted(tmp_path):
         assert "[shared-disk:copy]" in preview
         assert "[duplicate-mac:copy]" in preview
 
+        # This needs no report.
+        control("service acknowledge one duplicate-mac:one")
+        control("service acknowledge one --undo")
+        assert "has no warning" in control("service acknowledge one duplicate-mac:copy", check=False)
+
         control("service stop one")
         print(control(add, check=False))
         site.wait("every node has refused", lambda: site.service("copy")["state"] == "failed", 120)

@@ -40,9 +40,19 @@ from totemd.ha.admin.requests import (
     successor,
     why_pending,
 )
-from totemd.ha.core.model.definitions import Definition, Policy
+from totemd.ha.core.model.definitions import QEMU_UNIT, Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
-from totemd.ha.core.model.warning_kinds import DORMANT, ESCAPES, MOUNT, STRAY_COPY, UNFENCED_DISK, UNOBSERVED, kind_of
+from totemd.ha.core.model.warning_kinds import (
+    DORMANT,
+    DUPLICATE_MAC,
+    ESCAPES,
+    MOUNT,
+    SHARED_DISK,
+    STRAY_COPY,
+    UNFENCED_DISK,
+    UNOBSERVED,
+    kind_of,
+)
 from totemd.ha.core.placing.balance import is_movable, rebalance
 from totemd.ha.core.placing.layout import Destination
 from totemd.ha.forecast.results import Event, Fate, Forecast
@@ -305,6 +315,11 @@ class Admin:
             if ids:
                 # A node that was removed from the cluster has no row.
                 current |= {f"{DORMANT}:{nodeid}" for nodeid in view.placement(name).sightings.dormant}
+                # A refused boot names these before any node has reported them.
+                units = {*definition.resources.units, *(unit.name for node in nodes for unit in node.units)}
+                guests = (match[1] for match in map(QEMU_UNIT.fullmatch, units) if match)
+                foreseen = {f"{kind}:{guest}" for guest in guests for kind in (SHARED_DISK, DUPLICATE_MAC)}
+                current |= foreseen.intersection(ids)
             mounts = [one for one in current | before if kind_of(one) == MOUNT]
             named = {each for one in ids for each in (mounts if one == UNFENCED_DISK else [one])}
             if unknown := sorted(named - current - before):
