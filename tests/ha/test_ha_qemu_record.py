@@ -195,7 +195,8 @@ def test_a_cpu_with_fewer_features_is_refused_by_the_trial_and_the_resume(site):
     published = blueprint.read(site, "vm")
     # This host turns the feature off, as if it lacked it.
     site.program.unlink()
-    site.program.write_text(f'#!/bin/sh\nexec {site.programs[OLD]} "$@" -global max-x86_64-cpu.avx2=off -cpu max\n')
+    lacking = '[ "$2" = help ] || set -- "$@" -cpu max,avx2=off'
+    site.program.write_text(f'#!/bin/sh\n{lacking}\nexec {site.programs[OLD]} "$@"\n')
     site.program.chmod(0o755)
     with pytest.raises(OperatorError, match=r"lacks features that the guest has: avx2$"):
         trial.run(site.new_directory(), published, trial.Provided())

@@ -74,7 +74,7 @@ def _change(origin: Origin, number: int, block: Mapping[str, Any]) -> Iterator[C
         yield Change(origin, number, block["qdev"])
         return
     name = medium["file"]
-    if not (drives.is_url(name) or name.startswith("/dev/")):
+    if medium["ro"] and not (drives.is_url(name) or name.startswith("/dev/")):
         image_format = "raw" if medium["drv"] == "file" else medium["drv"]
         yield Change(origin, number, block["qdev"], drives.parse(block).images[0], image_format)
 
@@ -101,7 +101,7 @@ def read(qemu: Qemu, command: Sequence[str], first: Sequence[drives.Drive], know
     # The lists differ after a hot-plug, which rules out a move anyway.
     for number, (place, block) in enumerate(zip(_cd_devices(given), unnamed, strict=False)):
         node = options.properties(given[place].value or "", "driver").get("drive")
-        if block.get("inserted", {}).get("node-name") != node:
+        if (Origin.DEVICE, number) in changed or block.get("inserted", {}).get("node-name") != node:
             changes += _change(Origin.DEVICE, number, block)
     return changes
 
