@@ -113,3 +113,6 @@ def test_a_guest_of_the_previous_release_survives_the_upgrade_of_totemd_and_qemu
         upgrade_qemu(site, same_qemu)
         move(site, same_qemu, is_live=True)
         assert "pc-q35-7.2" in site.monitor(same_qemu, "qom-get /machine type")
+        for name in (first, same_qemu):
+            site.shell(name, f"rm {WRAPPER}")
+        boot(site)
