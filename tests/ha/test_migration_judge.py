@@ -199,6 +199,8 @@ def test_a_dry_run_must_name_what_then_happens(said, fate):
         (Fate.COLD, {"findings_before": (), "forecast": Forecast(Fate.COLD, "ling")}, "cold boot"),
         (Fate.COLD, {"forecast": Forecast(Fate.SAVED, "ling", is_binding=False)}, "wrong dry run"),
         (Fate.LIVE, {"forecast": Forecast(Fate.REFUSED, "tope", is_binding=False)}, "fine"),
+        (Fate.DOWN, {"findings_before": {"diverted"}, "findings_after": ()}, "fine"),
+        (Fate.DOWN, {"findings_before": {"replaced-image"}, "findings_after": ()}, "not running"),
         (Fate.DOWN, {"findings_after": {"not-live"}}, "not running"),
         (
             Fate.SAVED,

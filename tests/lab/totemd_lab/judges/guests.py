@@ -159,7 +159,11 @@ class Departure:
 
 _FATES = {"live": Fate.LIVE, "saved": Fate.SAVED, "shutdown": Fate.COLD, "refused": Fate.REFUSED}
 ANNOUNCE_BOOT = frozenset({"not-live", "replaced-image"})
-EXPLAIN_OUTAGE = frozenset({"unloadable-state", "replaced-image", "diverted"})
+
+
+def is_outage_explained(findings_before: Collection[str], findings_after: Collection[str]) -> bool:
+    """A guest whose definition lacks its live snapshot cannot start again, and only its old QEMU could show that."""
+    return "diverted" in findings_before or not {"unloadable-state", "replaced-image"}.isdisjoint(findings_after)
 
 
 def read_forecast(status: int, methods: Sequence[str], target: str) -> Forecast:
@@ -177,7 +181,7 @@ def check_departure(seen: Departure) -> None:
         raise Violation("other disk state", f"the guest had the images {inodes}")
     if fate is Fate.COLD and ANNOUNCE_BOOT.isdisjoint(seen.findings_before):
         raise Violation("cold boot", "health had not announced it")
-    if fate is Fate.DOWN and EXPLAIN_OUTAGE.isdisjoint(seen.findings_after):
+    if fate is Fate.DOWN and not is_outage_explained(seen.findings_before, seen.findings_after):
         raise Violation("not running", "the guest is down, and no finding says why")
     # The finding not-live also announces a save, and only its text tells the two apart.
     if fate is Fate.COLD and seen.forecast and seen.forecast.fate in (Fate.LIVE, Fate.SAVED):

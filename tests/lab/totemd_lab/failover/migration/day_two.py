@@ -21,7 +21,6 @@ from totemd_lab.failover.migration.moves import Move
 from totemd_lab.failover.migration.rounds import save_evidence, say, settle
 from totemd_lab.judges.guests import (
     ANNOUNCE_BOOT,
-    EXPLAIN_OUTAGE,
     Copy,
     Departure,
     Fate,
@@ -30,6 +29,7 @@ from totemd_lab.judges.guests import (
     check_copies,
     check_departure,
     check_reports,
+    is_outage_explained,
     read_forecast,
 )
 from totemd_lab.judges.services import Violation
@@ -310,7 +310,8 @@ class _Trip:
 
         def is_at_rest() -> bool:
             check_copies(hosts.sightings())
-            if not hosts.ran_on(time.monotonic() - _OUTAGE_S) and EXPLAIN_OUTAGE & hosts.findings(target):
+            stands_still = not hosts.ran_on(time.monotonic() - _OUTAGE_S)
+            if stands_still and is_outage_explained(self._findings, hosts.findings(target)):
                 return True
             counted = len(hosts.reports())
             service = hosts.service(target)
