@@ -3,6 +3,7 @@
 import hashlib
 import shutil
 import subprocess
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -93,17 +94,24 @@ def build_debian() -> None:
 
 
 def pack_initramfs(root: Path, init: str, modules: str) -> Path:
-    """Add /init, /busybox and kernel modules to a directory, and archive it. The modules sort in loading order."""
-    root.mkdir(exist_ok=True)
-    busybox, debian = shutil.copy(next(TOOLS.glob("**/bin/busybox")), root), DEBIAN / "root"
+    """Like `archive_initramfs`, with the named modules of DEBIAN and those that they need."""
+    debian = DEBIAN / "root"
     (version,) = (debian / "usr/lib/modules").iterdir()
     needed = _in(debian, f"modprobe --set-version {version.name} --show-depends --all {modules}")
-    for index, path in enumerate(dict.fromkeys(word for word in needed.split() if word.startswith("/"))):
-        shutil.copy(f"{debian}{path}", root / f"{index:02}-{Path(path).name}")
+    paths = [Path(f"{debian}{word}") for word in needed.split() if word.startswith("/")]
+    return archive_initramfs(root, init, next(TOOLS.glob("**/bin/busybox")), paths)
+
+
+def archive_initramfs(root: Path, init: str, busybox: Path, modules: Iterable[Path]) -> Path:
+    """Add /init, /busybox and kernel modules to a directory, and archive it. The modules sort in loading order."""
+    root.mkdir(exist_ok=True)
+    shutil.copy(busybox, root)
+    for index, path in enumerate(dict.fromkeys(modules)):
+        shutil.copy(path, root / f"{index:02}-{path.name}")
     _write(root / "init", init, 0o755)
     names = "\n".join(str(path.relative_to(root)) for path in sorted(root.rglob("*")))
     archive = root.with_suffix(".cpio")
-    command = [busybox, "cpio", "-oH", "newc", "-F", archive]
+    command = [str(busybox), "cpio", "-oH", "newc", "-F", archive]
     subprocess.run(command, cwd=root, input=names, text=True, check=True, capture_output=True)
     return archive
 
