@@ -1,6 +1,7 @@
 """A guest moves over slow and separate networks, to a newer QEMU, and beside the previous release."""
 
 import re
+import shutil
 import sys
 import time
 import uuid
@@ -161,9 +162,17 @@ def reboot_into(site, name, build):
     site.wait_for_status(f"On {name}: +ready")
 
 
+def reach_with_this_release(site, name):
+    """Use the monitor and the console on a node of another release, as just after an upgrade of its package."""
+    shutil.copytree(ROOT / "src", site.node(name).out / "src", dirs_exist_ok=True)
+    site.shell(name, "sed s,PYTHONPATH=,PYTHONPATH=/lab/out/src:, /lab/bin/totemctl >newer")
+    assert "VM status: running" in site.shell(name, "sh newer guest monitor vm1 info status")
+    assert "count" in site.shell(name, "sleep 5 | sh newer guest console vm1")
+
+
 @pytest.mark.timeout(900)
 def test_a_guest_moves_live_to_the_previous_release_and_back(site):
-    older, boot = site.counts_on(*NAMES)
+    older, _ = site.counts_on(*NAMES)
     newer, third = others(older)
     present = site.node(older).image
     move(site, newer, is_live=True)
@@ -173,6 +182,10 @@ def test_a_guest_moves_live_to_the_previous_release_and_back(site):
         reboot_into(site, older, previous)
         assert site.shell(older, "totemctl --version") != site.shell(newer, "totemctl --version")
         move(site, older, is_live=True)
+        reach_with_this_release(site, older)
+        site.shell(older, "totemctl service restart vm1")
+        _, boot = site.counts_on(older)
+        reach_with_this_release(site, older)
         move(site, third, is_live=True)
     move(site, older, is_live=True)
     assert site.counts_on(older) == (older, boot)
