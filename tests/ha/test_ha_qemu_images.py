@@ -231,6 +231,15 @@ def test_each_way_to_lose_a_path_is_noticed_and_refuses_a_move(site, has_pins):
     site.hosts.counts_on()
 
 
+def test_a_replaced_cd_image_is_in_order_once_it_is_inserted_again(site):
+    image = site.hosts.mount / "cd.iso"
+    site.boot(f"{VIRTIO} {CD},id=cd")
+    restore(image)
+    assert "cd.iso no longer leads" in site.finding()
+    site.qemu.ask("blockdev-change-medium", {"device": "cd", "filename": str(image), "format": "raw", "force": True})
+    assert not site.finding()
+
+
 def test_two_open_images_that_change_places_are_noticed(site):
     first = site.hosts.mount / "a"
     second = site.hosts.mount / "b"
