@@ -37,7 +37,9 @@ class Model:
         return {
             "query-status": {"status": self.status},
             "query-version": {"qemu": {"major": 7, "minor": 2}},
-            "query-named-block-nodes": [{"file": self.disk, "ro": False}],
+            "query-named-block-nodes": [{"file": self.disk, "ro": False, "drv": "raw"}],
+            "query-kvm": {"enabled": False},
+            "human-monitor-command": "",
             "query-block": [
                 {"device": "disk", "removable": False, "inserted": {"ro": False, "image": {"filename": self.disk}}}
             ],
