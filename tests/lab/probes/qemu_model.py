@@ -30,7 +30,9 @@ class Model:
             command = json.loads(received[0])["execute"]
             if command == "getfd":
                 (self.stream,) = received[1]
-            monitor.sendall(json.dumps({"return": self.answer(command)}).encode() + b"\n")
+            # The model keeps no descriptor by name.
+            reply = {"error": {"desc": "not found"}} if command == "closefd" else {"return": self.answer(command)}
+            monitor.sendall(json.dumps(reply).encode() + b"\n")
             self.execute(command)
 
     def answer(self, command: str) -> object:
