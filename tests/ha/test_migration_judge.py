@@ -112,7 +112,7 @@ SHUT_DOWN = replace(BOOTED, reports=reports("count 1 5, clean 1 5, found 1 5, co
         (Harm.STREAM, Stage.PREPARING, MOVED, "fine"),
         (Harm.STREAM, Stage.COPYING, MOVED, "wrong node"),
         (Harm.DISK, Stage.RELEASING, BOOTED, "cold boot"),
-        (Harm.DISK, Stage.RELEASING, replace(MOVED, ran_before_repair=False), "not running"),
+        (Harm.DISK, Stage.RELEASING, MOVED, "fine"),
         (Harm.QUORUM, Stage.COPYING, BOOTED, "fine"),
         (Harm.QUORUM, Stage.COPYING, replace(BOOTED, reports=reports("count 1 5, count 3 0")), "cold boot"),
         (Harm.QUORUM, Stage.COPYING, replace(BOOTED, leftovers=["ling qemu#7"]), "receiver left"),

@@ -45,7 +45,7 @@ class Harm(Enum):
     """Its QEMU, its host or its quorum."""
     TARGET_RUNNER = auto()
     DISK = auto()
-    """The target cannot mount or attach it."""
+    """The target cannot mount or attach it. The memory waits there for the repair."""
     QUORUM = auto()
     """That of all nodes."""
     SERVICE = auto()
@@ -69,8 +69,6 @@ class Allowance:
     may_boot_cold: bool
     must_stay: bool
     """Whether the guest must go on at the source, without waiting for a repair."""
-    must_run: bool
-    """Whether it must go on anywhere, without waiting for a repair."""
     may_shut_down: bool
     must_have_left: int | None = None
     """The id of a node that was only frozen or cut off. That explains a boot only if a ring has formed without it."""
@@ -84,7 +82,6 @@ class Aftermath:
     """They begin with one from before the move."""
     has_stayed: bool
     """Whether the guest ran on the source when the repair began, and had run nowhere else."""
-    ran_before_repair: bool = True
     leftovers: Sequence[str] = ()
     """Receivers, and other QEMU processes besides the guest's."""
     is_connected: bool = True
@@ -257,7 +254,7 @@ def permitted(harm: Harm, earliest: Stage, latest: Stage, *, is_lasting: bool = 
     }.get(harm, False)
     fails_copy = harm in (Harm.TRANSFER, Harm.TARGET) or (harm is Harm.STREAM and earliest >= Stage.COPYING)
     must_stay = fails_copy and is_lasting and not is_committed
-    return Allowance(may_boot_cold, must_stay, must_run=harm is Harm.DISK, may_shut_down=harm is Harm.SERVICE)
+    return Allowance(may_boot_cold, must_stay, may_shut_down=harm is Harm.SERVICE)
 
 
 def check_move(allowance: Allowance, seen: Aftermath) -> None:
@@ -273,8 +270,6 @@ def check_move(allowance: Allowance, seen: Aftermath) -> None:
         raise Violation("cold boot", f"node {suspect} has never left the ring")
     if allowance.must_stay and not seen.has_stayed:
         raise Violation("wrong node", "after an early failure, the guest did not go on at the source")
-    if allowance.must_run and not seen.ran_before_repair:
-        raise Violation("not running", "the guest did not resume on another node")
     if seen.leftovers:
         raise Violation("receiver left", ", ".join(seen.leftovers))
     if not seen.boots and not seen.is_connected:

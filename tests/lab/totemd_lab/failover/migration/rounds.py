@@ -174,8 +174,7 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
         with ExitStack() as repair:
             hit, allowance = _strike(repair, move, event)
             _await_reaction(move, event, allowance)
-            before_repair = hosts.runs_on()
-            has_stayed = before_repair == hosts.ran_on(move.began) == {source}
+            has_stayed = hosts.runs_on() == hosts.ran_on(move.began) == {source}
         owner = settle(hosts)
     for name, watchdog in hosts.watchdogs.items():
         if watchdog.expired and not (disturbance.may_reset and disturbance.victim(move).name == name):
@@ -186,7 +185,7 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
     leftovers = hosts.lasting_leftovers()
     is_connected = not has_booted and hosts.is_connected()
     rings = hosts.rings(move.third.name, began)
-    seen = Aftermath(reports, has_stayed, bool(before_repair), leftovers, is_connected, rings)
+    seen = Aftermath(reports, has_stayed, leftovers, is_connected, rings)
     pause_s = hosts.longest_pause_s(move.began)
     say(f"    after {pause_s:.1f} s, the guest {'has booted' if has_booted else 'goes on'} on {owner}")
     hosts.check()
@@ -225,7 +224,7 @@ def _strike(repair: ExitStack, move: Move, event: Event) -> tuple[Stage | None, 
 def _await_reaction(move: Move, event: Event, allowance: Allowance) -> None:
     disturbance = DISTURBANCES[event.case.name]
     victim = disturbance.victim(move).name
-    if allowance.must_stay or allowance.must_run:
+    if allowance.must_stay:
         wait_until(lambda: not move.command.running() and move.hosts.runs_on(), 20)
         return
     deadline = time.monotonic() + min(event.repair_s, disturbance.lasts_s)
