@@ -12,6 +12,7 @@ import re
 import socket
 import struct
 import time
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -292,6 +293,7 @@ def further_guest(site, name, node, options, **load):
     """Run a small guest, and check afterwards that it has never booted again or seen wrong data."""
     guest.build_disk(site.shared / f"{name}.raw", **load)
     text = (ROOT / "examples/qemu/vm1.qemu").read_text().replace("vm1", name) + guest.memory_option(32)
+    text = re.sub(r"mac=[\w:]+", f"mac=52:{zlib.crc32(name.encode()).to_bytes(5).hex(':')}", text)
     site.shell(node, f"cat >{DEFINITION.replace('vm1', name)}", text)
     add = f"totemctl service add {name} --unit ha-qemu@{name}.service --prefer {node} {options}"
 
