@@ -8,7 +8,8 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from functools import partial
 
 import pytest
 import trio
@@ -29,6 +30,8 @@ from totemd.ha.runner.guests.qemu import (
     jobs,
     keeper,
     lifecycle,
+    mobility,
+    prospects,
     receiver_unit,
     reception,
     resumption,
@@ -483,12 +486,122 @@ def test_without_a_state_directory_the_target_must_be_seen_to_have_the_same_imag
     nodes.elsewhere = {"drives": (Drive("disk", (__file__,), is_disk=True),), "written": (__file__,)}
     with pytest.raises(Immovable, match="another file"):
         nodes.migrate()
-    nodes.answers[Step.LOOK] = Verdict.SILENT
+    nodes.answers[Step.LOOK] = Verdict.IMPOSSIBLE
     with pytest.raises(Immovable, match="cannot examine"):
         nodes.migrate()
     nodes.disk_name = "nbd://localhost/vm"
     with pytest.raises(Immovable, match="network disk"):
         nodes.migrate()
+
+
+def refuse_connection(*_):
+    raise ConnectionRefusedError
+
+
+def fill_disk(monkeypatch):
+    full = os.statvfs_result((4096, 4096, 1 << 20, 9, 9, 0, 0, 0, 0, 255))
+    monkeypatch.setattr(mobility, "os", Patched(os, statvfs=lambda path: full))
+
+
+@pytest.mark.parametrize("obstacle", ["firewall", "cpu"])
+@pytest.mark.parametrize("directory", ["free", "full", "none"])
+def test_an_obstacle_that_shows_only_at_the_move_leads_to_a_save_but_to_no_boot(
+    nodes, monkeypatch, obstacle, directory
+):
+    """[MIG-4]"""
+    if directory == "none":
+        restart_without_state_directory(nodes)
+    if directory == "full":
+        fill_disk(monkeypatch)
+    if obstacle == "firewall":
+        monkeypatch.setattr(sending.channel, "connect", refuse_connection)
+        monkeypatch.setattr(keeper, "CONNECT_S", 1)
+    else:
+        monkeypatch.setattr(hardware, "cpu_fault", lambda qemu, cpu: "its cpu lacks avx2")
+    with pytest.raises(OperatorError, match=obstacle) as raised:
+        nodes.migrate()
+    assert isinstance(raised.value, Immovable) == (directory == "free")
+    assert nodes.qemu.state == "running"
+
+
+def test_a_silent_target_is_no_reason_to_boot_a_guest_but_an_announced_obstacle_is(nodes, monkeypatch):
+    restart_without_state_directory(nodes)
+    nodes.answers[Step.LOOK] = Verdict.SILENT
+    with pytest.raises(OperatorError, match="cannot examine") as raised:
+        nodes.migrate()
+    assert not isinstance(raised.value, Immovable)
+    nodes.answers = {Step.OPEN: Verdict.IMPOSSIBLE}
+    with pytest.raises(Immovable, match="cannot receive"):
+        nodes.migrate()
+
+
+def foreseen(nodes, monkeypatch, service=SERVICE):
+    """Return the owner's warnings about the next move, by id."""
+    monkeypatch.setattr(runtime, "DIRECTORIES", nodes.directory.parent)
+    monkeypatch.setattr(attendant, "_other_members", lambda: [TARGET])
+    monkeypatch.setattr(prospects.orders, "ask", nodes.ask)
+    monkeypatch.setattr(diskless, "obstacle", lambda *_: "")
+    guest = attendant._Guest("vm")
+    guest.directory = nodes.directory
+    guest._connected = lambda **_: nullcontext(nodes.qemu)
+    found = trio.run(partial(guest._foresee_leaving, "vm", service, Provided(), has_siblings=False))
+    return {one.id: one.text for one in found}
+
+
+def test_health_announces_a_state_directory_without_room(nodes, monkeypatch):
+    assert not foreseen(nodes, monkeypatch)
+    fill_disk(monkeypatch)
+    assert "may boot the guest cold" in foreseen(nodes, monkeypatch)["not-live:vm"]
+    monkeypatch.setattr(transfer, "obstacle", lambda qemu: "it has a TPM")
+    found = foreseen(nodes, monkeypatch, replace(SERVICE, acknowledged=("not-live:vm",)))
+    assert "less free space than its 128" in found["cold-move:vm"]
+    # The forecast is a guess, and stops nothing.
+    nodes.save()
+    assert nodes.start()
+
+
+def test_health_announces_that_no_node_can_receive_a_guest_that_cannot_be_saved(nodes, monkeypatch):
+    alone = replace(SERVICE, allow=(SOURCE,))
+    assert not foreseen(nodes, monkeypatch, alone)
+    restart_without_state_directory(nodes)
+    assert not foreseen(nodes, monkeypatch)
+    assert "cold, because no other node" in foreseen(nodes, monkeypatch, alone)["not-live:vm"]
+    nodes.answers[Step.LOOK] = Verdict.ABSENT
+    assert "cold, because no other node" in foreseen(nodes, monkeypatch)["not-live:vm"]
+
+
+def test_health_announces_that_a_restored_record_of_runs_costs_the_memory(nodes, monkeypatch):
+    nodes.files.put(RUN, nodes.files.get(RUN).data)
+    assert "cold, because /guests/vm.run has changed" in foreseen(nodes, monkeypatch)["not-live:vm"]
+
+
+def test_a_receiver_is_not_built_from_settings_other_than_those_of_the_order(nodes, monkeypatch):
+    def ask(nodeid, order, wait_s):
+        if order.step is Step.OPEN:
+            nodes.files.put(RUNNING, nodes.files.get(RUNNING).data.replace(b'["kvm"]', b'["kvm", "-usb"]'))
+        return nodes.ask(nodeid, order, wait_s)
+
+    monkeypatch.setattr(nodes.guest, "_ask", ask)
+    nodes.migrate()
+    assert "-usb" not in nodes.command
+
+
+def test_an_outage_of_the_store_does_not_keep_an_edited_guest_from_being_saved(nodes, monkeypatch):
+    nodes.define("kvm -m 2G")
+    with monkeypatch.context() as patch:
+        patch.setattr(nodes, "stat", lose_connection)
+        nodes.save()
+    assert nodes.start()
+
+
+def test_a_stale_record_does_not_hide_a_state_that_the_definition_describes(nodes):
+    stale = nodes.files.get(RUNNING).data
+    nodes.qemu.end()
+    nodes.define("kvm -m 2G")
+    nodes.start()
+    nodes.save()
+    nodes.files.put(RUNNING, stale)
+    assert nodes.start()
 
 
 def test_without_a_state_directory_a_guest_boots_from_an_image_that_is_made_for_each_start(nodes):

@@ -118,6 +118,7 @@ class Site(Hosts):
         """Do what the source, the keeper and the next start do, with the settings that the store passes on."""
         source = self.describe()
         assert not self.guest.why_not_live(self.qemu, source)
+        assert not blueprint.try_to_publish(self, "vm", source)
         carried = blueprint.find(self, "vm", source.settings.identity)
         self.settings = blueprint.resolved(carried)
         receiver, plan = self.receiver(self.qemu)

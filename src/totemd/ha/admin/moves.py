@@ -87,6 +87,8 @@ def _method(
     target = answers.get(destination.nodeid, Assessment())
     obstacle = source.why_not_live or why_not_live(placement, destination, view.label)
     if barrier and not obstacle:
+        if barrier.is_unforeseen:
+            return MoveMethod.UNKNOWN, barrier.cause
         obstacle = barrier.cause
     if target.why_not_live and not obstacle:
         obstacle = f"{view.label(destination.nodeid)} cannot receive it: {target.why_not_live}"

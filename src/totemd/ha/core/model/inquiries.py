@@ -80,6 +80,8 @@ class Barrier:
     cause: str
     keeps_guest: bool = False
     """Whether the move is refused. Otherwise it is only not live."""
+    is_unforeseen: bool = False
+    """Whether the node has merely not answered. Then a guest that would boot cold leaves only if it must."""
 
 
 @record

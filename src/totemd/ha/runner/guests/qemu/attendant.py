@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from totemd.client import TotemdClientError, blocking
-from totemd.client._files import files_at
+from totemd.client._files import Files, files_at
 from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
@@ -49,7 +49,7 @@ from totemd.ha.runner.guests.qemu import (
     unloadable,
     uses,
 )
-from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 from totemd.ha.runner.guests.qemu.lifecycle import Guest
 from totemd.ha.runner.guests.qemu.lookout import Lookout
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Step, Verdict
@@ -72,7 +72,7 @@ PASSED_TRIAL_S: Final = 600.0
 FAILED_TRIAL_S: Final = 30.0
 """How long the result of a trial holds, unless its circumstances change or an administrator asks."""
 FORESIGHT_S: Final = 60.0
-FORESIGHT_AFTER_FINDING_S: Final = 10.0
+CLOSE_FORESIGHT_S: Final = 10.0
 """How often the dry run is repeated for health while the guest stays the same. It may ask other nodes."""
 HUNG_S: Final = 20.0
 LEAVE_S: Final = 3600.0
@@ -342,7 +342,7 @@ async def answer(attendant: Attendant | None, order: Order) -> Reply:
         if order.step in (Step.LOOK, Step.OPEN) and attendant:
             return await attendant.receive(order)
     except Immovable as error:
-        return Reply(Verdict.IMPOSSIBLE, str(error))
+        return Reply(Verdict.IMPOSSIBLE, str(error), is_unforeseen=isinstance(error, Unforeseen))
     except (OperatorError, OSError, TotemdClientError) as error:
         return Reply(Verdict.FAILED, str(error))
     return Reply(Verdict.FAILED, "its totemd-services is not ready")
@@ -352,6 +352,14 @@ def _other_members() -> Iterator[NodeId]:
     with blocking.connect(name="totemd-services", timeout_s=_ANSWER_S) as daemon:
         nodes = daemon.nodes()
     yield from (node.nodeid for node in nodes if node.state == "member" and not node.local)
+
+
+def _lost_run(files: Files, name: str, guest: running.Running) -> str:
+    """Return why no start would take the guest's memory, as after a restore of the shared files, or ""."""
+    with suppress(TotemdClientError):
+        if runs.seems_superseded(files, name, guest.started.run):
+            return f"{definition.path_of('run', name)} has changed since its start"
+    return ""
 
 
 def _last_line(output: bytearray) -> str:
@@ -442,16 +450,18 @@ class _Guest:
             return Obstacles(cause, cause, why_it_stays=cause)
         with custody.hold(guest.images) as held:
             barriers = [mover.barrier(guest, held, target) for target in _other_members()]
-        return replace(found, barriers=tuple(filter(None, barriers)))
+        why_not_saved = found.why_not_saved or mobility.lack_of_room(guest)
+        return replace(found, why_not_saved=why_not_saved, barriers=tuple(filter(None, barriers)))
 
     def _own_obstacles(self, name: str, provided: trial.Provided) -> tuple[Guest, running.Running, Obstacles]:
         with self._connected(patience_s=_MONITOR_S) as qemu, files_at(None, "guest", _ANSWER_S) as files:
             guest = running.describe(qemu, self.directory)
             mover = Guest(self.name, self.directory, files, name)
-            why_not_live = mover.why_not_live(qemu, guest)
+            unrecorded = blueprint.try_to_publish(files, self.name, guest) or _lost_run(files, self.name, guest)
+            why_not_live = mover.why_not_live(qemu, guest) or unrecorded
             if not why_not_live:
                 why_not_live = diskless.obstacle(blueprint.resolved(guest.settings), provided, diskless.describe(qemu))
-            why_not_saved = mobility.why_not_saved(self.name, guest) or blueprint.obstacle(files, self.name, guest)
+            why_not_saved = mobility.why_not_saved(self.name, guest) or unrecorded
         return mover, guest, Obstacles(why_not_live, why_not_saved, jobs.obstacle(guest.jobs))
 
     async def recall_failure(self) -> None:
@@ -482,7 +492,8 @@ class _Guest:
             else:
                 self._prospects = await self._foresee_arrival(name, service, provided)
             self._foreseen = circumstances
-            self._foreseen_until = clock() + (FORESIGHT_AFTER_FINDING_S if self._prospects else FORESIGHT_S)
+            needs_target = guest is not None and not guest.settings.state_directory
+            self._foreseen_until = clock() + (CLOSE_FORESIGHT_S if self._prospects or needs_target else FORESIGHT_S)
 
     async def _foresee_leaving(
         self, name: str, service: Definition, provided: trial.Provided, *, has_siblings: bool
@@ -493,9 +504,12 @@ class _Guest:
         cause = _SEVERAL if has_siblings else found.why_not_live
         # With a StateDirectory, other images on a target keep the guest where it is.
         if not (cause or guest.settings.state_directory):
-            compare = partial(prospects.other_images, self.name, name, service, guest, _other_members())
+            compare = partial(prospects.of_targets, self.name, name, service, guest, _other_members())
             cause = await in_thread(compare, abandon_on_cancel=True, limiter=self._targets_thread)
-        return tuple(prospects.of_move(self.name, service, guest, cause, found.why_not_saved))
+        room = ""
+        with trio.move_on_after(_ANSWER_S):
+            room = await in_thread(mobility.lack_of_room, guest, abandon_on_cancel=True, limiter=self._targets_thread)
+        return tuple(prospects.of_move(self.name, service, guest, cause, found.why_not_saved, room))
 
     async def _foresee_arrival(self, name: str, service: Definition, provided: trial.Provided) -> tuple[Condition, ...]:
         try:
@@ -601,7 +615,7 @@ class _Guest:
         conditions += self.lookout.watch(started, opened)
         with files_at(None, "guest", _ANSWER_S) as files:
             # The dry run reports a refusal.
-            blueprint.obstacle(files, self.name, guest)
+            blueprint.try_to_publish(files, self.name, guest)
         if not version:
             return _Result(conditions)
         return _Result(conditions, version, blueprint.needs_record(self.name, guest), guest.settings.has_aliases)

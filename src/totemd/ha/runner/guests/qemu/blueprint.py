@@ -92,8 +92,8 @@ def of_definition(wanted: Settings, machine: str, qemu_version: tuple[int, ...])
     return replace(wanted, hardware=Hardware(machine, qemu_version))
 
 
-def obstacle(files: Files, name: str, guest: Running) -> str:
-    """Publish the guest's settings. Return why that is refused, if another node would need them, or ""."""
+def try_to_publish(files: Files, name: str, guest: Running) -> str:
+    """Return why the guest's settings are refused, if another node would need them, or ""."""
     try:
         publish(files, name, guest.started.run, guest.settings)
     except (OperatorError, TotemdClientError) as error:

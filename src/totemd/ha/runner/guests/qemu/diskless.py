@@ -46,6 +46,10 @@ class Immovable(OperatorError):
     """The text completes "the guest cannot move live, because"."""
 
 
+class Unforeseen(Immovable):
+    """Neither the dry run nor health looks for this obstacle, so it must not lead to a cold boot (MIG-4)."""
+
+
 @record
 class Slot:
     """A drive of a QEMU process."""

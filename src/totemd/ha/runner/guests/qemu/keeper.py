@@ -32,7 +32,7 @@ from totemd.ha.runner.guests.qemu import (
     runtime,
     transfer,
 )
-from totemd.ha.runner.guests.qemu.diskless import Immovable, Layout, Plan
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Layout, Plan, Unforeseen
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, KeyShare, Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings
@@ -159,9 +159,8 @@ class Keeper:
             self._obey(decode(Order, asker.recv(MESSAGE_BYTES_MAX)), asker)
         except (OperatorError, OSError, TotemdClientError) as error:
             print(printable(f"the receiver of {self._name}: {error}"), flush=True)
-            asker.send(
-                encode(Reply(Verdict.IMPOSSIBLE if isinstance(error, Immovable) else Verdict.FAILED, str(error)))
-            )
+            verdict = Verdict.IMPOSSIBLE if isinstance(error, Immovable) else Verdict.FAILED
+            asker.send(encode(Reply(verdict, str(error), is_unforeseen=isinstance(error, Unforeseen))))
 
     def _obey(self, order: Order, asker: socket.socket) -> None:
         if order.step is Step.OPEN and not self._pid:
@@ -200,7 +199,7 @@ class Keeper:
             # A QEMU that was killed or is silent may work next time, so the guest stays instead of being saved.
             raise
         except (OSError, OperatorError) as error:
-            raise Immovable(str(error)) from None
+            raise Unforeseen(str(error)) from None
         self._pid = qemu.pid
         self._overdue_at = time.monotonic() + assignment.timeout_s + ANSWER_S
 

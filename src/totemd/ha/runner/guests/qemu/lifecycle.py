@@ -45,7 +45,7 @@ from totemd.ha.runner.guests.qemu import (
 )
 from totemd.ha.runner.guests.qemu.admission import Admission
 from totemd.ha.runner.guests.qemu.custody import Held, Replaced
-from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 from totemd.ha.runner.guests.qemu.jobs import Busy
 from totemd.ha.runner.guests.qemu.orders import Ask
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
@@ -242,7 +242,7 @@ class Guest:
         if not wanted.hardware.is_complete:
             # The standbys would go on trying the settings of the previous boot.
             with suppress(OSError):
-                blueprint.obstacle(self._files, self._name, running.describe(qemu, self._directory))
+                blueprint.try_to_publish(self._files, self._name, running.describe(qemu, self._directory))
         with suppress(OSError):
             for path in self._state(wanted, run).all_runs() if wanted.state_directory else ():
                 self._delete_if_outdated(path, opened)
@@ -365,12 +365,16 @@ class Guest:
         """Return why this QEMU can migrate to no node, or "". Raises OSError or OperatorError."""
         if obstacle := mobility.why_not_live(self._name, guest):
             return obstacle
-        return transfer.obstacle(qemu) or sharing.doubt(guest) or blueprint.obstacle(self._files, self._name, guest)
+        return transfer.obstacle(qemu) or sharing.doubt(guest)
 
     def barrier(self, guest: Running, held: Held, target: NodeId) -> Barrier | None:
         """Return why the memory cannot go to this node, as far as its images show. Raises OperatorError."""
         try:
             cause = sharing.obstacle(guest, held, self._service, self._name, target, self._ask)
+        except Unforeseen as error:
+            if guest.started.settings.state_directory:
+                return Barrier(target, str(error), keeps_guest=True)
+            return Barrier(target, str(error), is_unforeseen=True)
         except OSError as error:
             return Barrier(target, f"its disks cannot be examined: {error}")
         # A saved state would not resume there either. Without one, the guest may be meant to boot from another image.
@@ -402,12 +406,20 @@ class Guest:
                 barrier = self.barrier(guest, held, target)
                 if barrier and barrier.keeps_guest:
                     raise OperatorError(barrier.cause)
-                if obstacle := self.why_not_live(qemu, guest) or (barrier and barrier.cause):
+                if obstacle := self.why_not_live(qemu, guest):
                     raise Immovable(obstacle)
+                if obstacle := blueprint.try_to_publish(self._files, self._name, guest):
+                    raise Immovable(obstacle)
+                if barrier:
+                    raise Unforeseen(barrier.cause) if barrier.is_unforeseen else Immovable(barrier.cause)
                 handover = sending.Handover(self._files, self._ask, self._service, self._name, target, began_at)
                 self._hand_over(qemu, guest, held, handover, token, source, report)
         except Replaced as error:
             raise Immovable(str(error)) from None
+        except Unforeseen as error:
+            if cause := mobility.why_not_saved(self._name, guest) or mobility.lack_of_room(guest):
+                raise OperatorError(f"{error}; it would boot cold, because {cause}") from None
+            raise
         lines = [*jobs.cancelled(self._name, self._directory), f"{self._name} has copied its memory to node {target}"]
         (self._directory / "left").write_text("\n".join(lines) + "\n")
         # The unit's stop begins while QEMU frees its memory, and waits for that.
@@ -451,7 +463,7 @@ class Guest:
             # This also leaves less to flush during the pause.
             describe()
         except OSError as error:
-            raise Immovable(f"its disks cannot be examined: {error}") from None
+            raise Unforeseen(f"its disks cannot be examined: {error}") from None
         _, version = runs.read_note(self._files, self._name)
         if not runs.is_latest(self._files, self._name, started.run):
             raise Immovable(f"{definition.path_of('run', self._name)} has changed since its start")
@@ -563,7 +575,7 @@ class Guest:
             guest = running.describe(qemu, self._directory)
             if obstacle := jobs.obstacle(guest.jobs) or mobility.obstacle(guest):
                 return obstacle
-            if obstacle := blueprint.obstacle(self._files, self._name, guest):
+            if obstacle := blueprint.try_to_publish(self._files, self._name, guest):
                 return obstacle
             was_paused = guest.status == "paused"
             held = holding.enter_context(custody.hold(guest.images))

@@ -1,10 +1,13 @@
 """Says why a running guest cannot move live, or cannot be saved. Each function returns "" if nothing is in the way."""
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from totemd.ha.core.model.memory import MIB, format_mib
 from totemd.ha.host_files import ENDING
+from totemd.ha.runner.guests.memory import memory_mib
 from totemd.ha.runner.guests.qemu import open_files, options, settings, state
 from totemd.ha.runner.guests.qemu.running import Running
 from totemd.ha.runner.guests.qemu.runs import Note
@@ -39,6 +42,18 @@ def why_not_saved(name: str, guest: Running) -> str:
     if not guest.started.settings.state_directory:
         return NO_DIRECTORY
     return doubt(name, guest) or obstacle(guest)
+
+
+def lack_of_room(guest: Running) -> str:
+    """Return why a save may fail. It is tried anyway, because a state leaves out unused memory. This may hang."""
+    directory = guest.settings.state_directory
+    needed_mib = memory_mib(settings.KIND, guest.settings.command)
+    with suppress(OSError):
+        found = os.statvfs(directory)
+        # Some file systems report no size.
+        if found.f_blocks and found.f_bavail * found.f_frsize < needed_mib * MIB:
+            return f"{directory} has less free space than its {format_mib(needed_mib)} of memory"
+    return ""
 
 
 def doubt(name: str, guest: Running) -> str:

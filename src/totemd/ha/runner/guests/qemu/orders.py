@@ -87,6 +87,8 @@ class Reply:
     now: float = 0.0
     """The receiver's clock."""
     marks: tuple[str, ...] = ()
+    is_unforeseen: bool = False
+    """For IMPOSSIBLE, see `Unforeseen`."""
 
 
 Ask: TypeAlias = Callable[[NodeId, Order, float], Reply]

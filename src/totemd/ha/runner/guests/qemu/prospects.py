@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from typing import Final
 
 from totemd.ha.core.model.conditions import EVIDENCE_LENGTH_MAX, Condition
 from totemd.ha.core.model.definitions import Definition
@@ -10,6 +11,8 @@ from totemd.ha.runner.guests.qemu import custody, mobility, orders, sharing
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ha.runner.guests.qemu.running import Running
 from totemd.ids import NodeId
+
+NO_RECEIVER: Final = "no other node can receive it"
 
 
 class _NoTarget(Exception):
@@ -27,22 +30,28 @@ def not_live(name: str, why_not_live: str, why_not_saved: str) -> Condition:
 
 
 def of_move(
-    name: str, service: Definition, guest: Running, why_not_live: str, why_not_saved: str
+    name: str, service: Definition, guest: Running, why_not_live: str, why_not_saved: str, lack_of_room: str = ""
 ) -> Iterator[Condition]:
     """Yield the owner's warnings, given its answers to a dry run."""
     # A pause has a warning of its own, and a guest that is confined to one node is only ever saved.
     is_save_expected = guest.status != "running" or len(service.allow) == 1
-    if not why_not_live or (is_save_expected and not why_not_saved):
+    why_not_saved = why_not_saved or lack_of_room
+    if why_not_live and (why_not_saved or not is_save_expected):
+        warning = not_live(name, why_not_live, why_not_saved)
+    elif lack_of_room:
+        text = f"a shutdown without a live move may boot the guest cold, because {lack_of_room}"
+        warning = Condition(NOT_LIVE, name, text[:EVIDENCE_LENGTH_MAX])
+    else:
         return
-    warning = not_live(name, why_not_live, why_not_saved)
     yield warning
-    # Accepting what the definition implies must not hide a later hot-plug.
-    if warning.id in service.acknowledged and (change := mobility.change(guest)):
-        yield Condition(COLD_MOVE, name, f"a planned move would boot the guest cold, because {change}")
+    # Accepting what the definition implies must not hide a later hot-plug or a full disk.
+    if warning.id in service.acknowledged and (change := mobility.change(guest) or (why_not_live and lack_of_room)):
+        text = f"a planned move would boot the guest cold, because {change}"
+        yield Condition(COLD_MOVE, name, text[:EVIDENCE_LENGTH_MAX])
 
 
-def other_images(name: str, service_name: str, service: Definition, guest: Running, members: Iterable[NodeId]) -> str:
-    """Return what a possible target has in place of the guest's images, or "". Raises OSError or OperatorError."""
+def of_targets(name: str, service_name: str, service: Definition, guest: Running, members: Iterable[NodeId]) -> str:
+    """Say that there is no target, or that one has other images, or return "". Raises OSError or OperatorError."""
 
     def ask(nodeid: NodeId, order: Order, timeout_s: float) -> Reply:
         reply = orders.ask(nodeid, order, timeout_s)
@@ -50,13 +59,16 @@ def other_images(name: str, service_name: str, service: Definition, guest: Runni
             raise _NoTarget
         return reply
 
+    has_target = False
     with custody.hold(guest.images) as held:
         for target in members:
+            if service.allow and target not in service.allow:
+                continue
             with suppress(_NoTarget):
-                is_allowed = target in (service.allow or (target,))
-                if is_allowed and (cause := sharing.obstacle(guest, held, service_name, name, target, ask)):
+                if cause := sharing.obstacle(guest, held, service_name, name, target, ask):
                     return cause
-    return ""
+                has_target = True
+    return "" if has_target else NO_RECEIVER
 
 
 def pending_edit(service_name: str, text: str) -> Condition:

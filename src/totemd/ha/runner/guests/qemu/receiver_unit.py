@@ -16,7 +16,7 @@ from totemd.admin.service_units import systemctl
 from totemd.ha.host_files import SHUTDOWN_UNIT, update
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import runtime
-from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 
 _INHERITED: Final = re.compile(
     r"(Limit|CPU|NUMA|IO|BlockIO|Memory|Allowed|Startup|Tasks|OOM|ManagedOOM|Syslog|Log(Level|Rate)|Environment)\w*"
@@ -119,7 +119,7 @@ def start(guest: str) -> None:
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode:
         cause = " ".join(done.stderr.split()) or "see its journal on that node"
-        raise Immovable(f"systemd does not start {name_of(guest)}: {cause}")
+        raise Unforeseen(f"systemd does not start {name_of(guest)}: {cause}")
 
 
 def stop(guest: str) -> None:

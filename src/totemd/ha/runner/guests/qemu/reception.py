@@ -17,7 +17,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.memory import MIB, format_mib
 from totemd.ha.runner.guests.memory import memory_mib
 from totemd.ha.runner.guests.qemu import blueprint, diskless, hardware, options, receiver_unit, runs, runtime, settings
-from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 from totemd.ha.runner.guests.qemu.keeper import MESSAGE_BYTES_MAX, STORE_S, Assignment
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ha.runner.guests.qemu.settings import Settings
@@ -96,7 +96,7 @@ def _as_defined(order: Order) -> Settings:
     """Return the settings of a guest whose source has published none."""
     wanted = settings.read(order.guest, wait_s=0)
     if wanted.digest != order.digest:
-        raise Immovable("the definition that the guest has booted with is no longer in the shared files")
+        raise Unforeseen("the definition that the guest has booted with is no longer in the shared files")
     machine = hardware.machine_as_of(wanted.command, order.qemu_version)
     return blueprint.of_definition(wanted, machine, order.qemu_version)
 

@@ -129,6 +129,12 @@ def is_latest(files: Files, name: str, run: Run) -> bool:
     return read_run(files, name) == run
 
 
+def seems_superseded(files: Files, name: str, run: Run) -> bool:
+    """Like `not is_latest`, but only a forecast, which needs no quorum. Raises TotemdClientError."""
+    entry = get(files, definition.path_of("run", name), consistent=False)
+    return entry is None or entry.version > run.version
+
+
 def has_service(files: Files, service: str) -> bool:
     """Return whether the service exists, and is started or still has an owner. Raises TotemdClientError."""
     defined = get(files, f"{DEFINITIONS}/{service}")

@@ -10,7 +10,7 @@ from totemd.documents import encode
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment, source_may_continue
 from totemd.ha.runner.guests.qemu import channel, diskless, runs, runtime, transfer
-from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Holder, Note
@@ -74,7 +74,7 @@ class Handover:
             stream = channel.connect(offer.address, offer.port, key)
         except OSError as error:
             place = f"TCP port {offer.port} of {offer.address}"
-            raise Immovable(f"{place} cannot be reached ({error}); check the target's firewall") from None
+            raise Unforeseen(f"{place} cannot be reached ({error}); check the target's firewall") from None
         limits = transfer.Limits(service.migration_timeout_s, service.migration_bandwidth_mbit * 1_000_000 // 8)
         prepared_at = time.monotonic()
         paused_at = transfer.send(qemu, stream, key, limits, report).paused_at
@@ -105,7 +105,8 @@ class Handover:
     def _require(self, order: Order, timeout_s: float) -> Reply:
         reply = self._ask(self._target, order, timeout_s)
         if reply.verdict is Verdict.IMPOSSIBLE:
-            raise Immovable(f"the target cannot receive it: {reply.cause}")
+            kind = Unforeseen if reply.is_unforeseen else Immovable
+            raise kind(f"the target cannot receive it: {reply.cause}")
         if reply.verdict is not Verdict.DONE:
             raise OperatorError(f"the target has failed: {reply.cause}")
         return reply

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from totemd.ha.runner.guests.qemu import drives, state
 from totemd.ha.runner.guests.qemu.custody import Held
-from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 from totemd.ha.runner.guests.qemu.drives import Drive, Source
 from totemd.ha.runner.guests.qemu.orders import CONFIRM_S, Ask, Order, Step, Verdict
 from totemd.ha.runner.guests.qemu.running import Running
@@ -68,6 +68,8 @@ def obstacle(guest: Running, held: Held, service: str, name: str, target: NodeId
     # Release 0.5.0 also fails for a device that the service has yet to activate there. Its trial finds missing files.
     if reply.verdict is Verdict.FAILED and guest.started.settings.state_directory:
         return ""
+    if reply.verdict not in (Verdict.DONE, Verdict.IMPOSSIBLE):
+        raise Unforeseen(f"the target cannot examine its images: {reply.cause}")
     if reply.verdict is not Verdict.DONE or len(reply.marks) != len(earlier):
         return f"the target cannot examine its images: {reply.cause}"
     for (_, image), before, there, after in zip(_images(order), earlier, reply.marks, later, strict=True):
