@@ -93,6 +93,7 @@ def admin(files, monkeypatch):
         (Assessment(why_not_live="paused", why_not_saved="full"), Assessment(), "shutdown", "paused, and full"),
         (Assessment(), None, "unknown", "n2 cannot tell"),
         (Assessment(barriers=(Barrier(2, "another file"),)), Assessment(), "saved", "another file"),
+        (Assessment(barriers=(Barrier(2, "no answer", is_unforeseen=True),)), Assessment(), "unknown", "no answer"),
         (Assessment(barriers=(Barrier(3, "another file", keeps_guest=True),)), Assessment(), "live", ""),
     ],
 )

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 from test_guest_links_and_versions import INSTALL_TRIXIE, move, reboot_into
-from test_virtual_machines import DEFINITION, MONITOR, UNIT, WRAPPER, Hypervisors
+from test_virtual_machines import DEFINITION, MONITOR, UNIT, WRAPPER, Hypervisors, broken
 
 from totemd_lab import guest
 from totemd_lab.booted import NAMES, others
@@ -82,6 +82,24 @@ def test_edits_and_another_cd_move_live_and_a_hot_plug_is_announced(site):
     node, _ = site.counts_on(*NAMES)
     assert "changed" in site.monitor(node, "info name")
     site.wait("nothing is left", lambda: not conditions(site))
+
+
+def test_a_firewall_boots_a_guest_without_a_state_directory_only_on_request(site):
+    site.shell("hake", f"cat >{DEFINITION} && totemctl service restart vm1", TEXT.partition("\n")[2])
+    node, number = site.counts_on(*NAMES)
+    target = others(node)[0]
+    table = "table inet own { chain input { type filter hook input priority 0; tcp dport 5460-5467 drop; }; }"
+    with broken(site, target, f"nft '{table}'", "nft delete table inet own"):
+        assert "moves live" in site.move(target, "--dry-run")
+        assert re.search("firewall; it would boot cold.*--save", site.move(target))
+        assert site.counts_on(node) == (node, number)
+        assert f"is running on {target}" in site.move(target, "--save")
+    assert site.counts_on(target) == (target, number + 1)
+    site.shell("hake", f"totemctl service set vm1 --allow {target}")
+    site.wait("the lack of a target is announced", lambda: "not-live:vm1" in conditions(site), 60)
+    assert "no other node can receive it" in site.shell(target, "! totemctl health")
+    site.shell("hake", f"totemctl service set vm1 --allow {','.join(NAMES)}")
+    site.wait("the warning has ended", lambda: "not-live:vm1" not in conditions(site), 60)
 
 
 def test_a_guest_of_the_previous_release_survives_the_upgrade_of_totemd_and_qemu(site):
