@@ -11,6 +11,7 @@ import pytest
 
 from lonely_files import LonelyFiles
 from totemd.client import NotApplied, open_files
+from totemd.client.errors import Rejected
 from totemd.client.files import FileEntry, FileTree
 from totemd.documents import encode
 from totemd.errors import OperatorError
@@ -336,6 +337,78 @@ def test_an_unplugged_disk_is_kept_while_the_definition_names_it(cluster):
     cluster.boot("two")
 
 
+def fail_over(cluster, monkeypatch, name):
+    """Boot a guest on a host where its files have other keys."""
+    cluster.crash(name)
+    monkeypatch.setattr(disk_keys, "_host", lambda: "another host")
+    monkeypatch.setattr(disk_keys, "_FS_IOC_GETVERSION", 0)
+    cluster.boot(name)
+
+
+@pytest.mark.parametrize("code", ["full", "too_big"])
+def test_a_lack_of_room_bars_only_a_new_disk(cluster, monkeypatch, code):
+    def put(path, *arguments, **named):
+        if path == claims.PATH:
+            raise Rejected(code, "no room")
+        return cluster.files.put(path, *arguments, **named)
+
+    monkeypatch.setattr(runs, "PATIENCE_S", 0)
+    cluster.boot("one", disk(cluster.image("x")))
+    cluster.put = put
+    fail_over(cluster, monkeypatch, "one")
+    cluster.crash("one")
+    with pytest.raises(OperatorError, match="no room"):
+        cluster.boot("one", disk(cluster.image("y")))
+
+
+def test_a_guest_does_not_depend_on_the_storage_of_a_guest_without_a_claim(cluster, monkeypatch):
+    broken = cluster.image("broken")
+    cluster.boot("old", f"{disk(broken)} {nic()}")
+    cluster.stop("old")
+    cluster.forget_claims()
+    broken.unlink()
+    broken.symlink_to(broken)
+    cluster.boot("new", disk(cluster.image("x")))
+    cluster.refuses("copy", nic())
+
+    # A look could hang.
+    asked = set()
+    of_path = disk_keys.of_path
+    monkeypatch.setattr(disk_keys, "of_path", lambda path: asked.add(path) or of_path(path))
+    fail_over(cluster, monkeypatch, "new")
+    assert asked == {str(cluster.root / "x")}
+
+
+def test_damaged_claims_bar_only_a_new_guest(cluster):
+    here, there = cluster.paths_to_one_disk()
+    cluster.boot("one", disk(here))
+    cluster.boot("two", disk(there), acknowledged=("shared-disk:two",))
+    cluster.crash("two")
+    cluster.put(claims.PATH, b"\xff{")
+    cluster.boot("two")
+    cluster.crash("two")
+    cluster.put(claims.PATH, b"")
+    cluster.refuses("copy", disk(there))
+
+
+def test_a_boot_defeats_a_guest_that_has_just_found_its_claim_lapsed(cluster):
+    x = cluster.image("x")
+    cluster.boot("one", disk(x))
+    cluster.remove("one")
+    wanted = uses.foreseen(settings.read("one"))
+    ledger = claims.Ledger(cluster, "two", "two")
+    assert not ledger.obstacles(wanted)
+    cluster.boot("one")
+    with pytest.raises(NotApplied):
+        ledger.store(claims.Claim("two", uses=wanted))
+
+
+@pytest.mark.parametrize("name", ["5", '["a"]', r'"a\u0000"', r'"\ud800"', r'"nbd://nas/\ud800"'])
+def test_a_name_that_qemu_would_reject_is_no_crash(name):
+    wanted = settings.Settings(("qemu", "-blockdev", f'{{"driver": "file", "filename": {name}}}'))
+    assert len(uses.foreseen(wanted)) == ("nbd" in name)
+
+
 # Keys
 
 
@@ -372,20 +445,36 @@ def test_devices_are_known_by_their_ids_and_by_what_they_are_part_of(tmp_path):
         "dm-2/dm/uuid": "LVM-a",
         "dm-3/dm/uuid": "LVM-b",
         "dm-4/dm/uuid": "LVM-a",
+        "vda/serial": "data",
+        "vda/vda1/partition": "1",
+        "vdb/serial": "data",
+        "vdc/serial": "data2",
+        "vdd/serial": "",
+        "vde/serial": "",
+        "md0/md/uuid": "1f0c",
+        "md127/md/uuid": "1f0c",
+        "md1/md/uuid": "00000000-0000-0000-0000-000000000000",
+        "md2/md/uuid": "00000000-0000-0000-0000-000000000000",
+        "drbd1/size": "8",
+        "drbd10/size": "8",
+        "dm-5/dm/uuid": "LVM-c",
     }
     for name, text in attributes.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{text}\n")
-    for device, below in {"dm-0": "sdc", "dm-1": "dm-0", "dm-2": "dm-1", "dm-3": "dm-1"}.items():
+    stacks = {"dm-0": "sdc", "dm-1": "dm-0", "dm-2": "dm-1", "dm-3": "dm-1", "md0": "vdc", "dm-5": "drbd1"}
+    for device, below in stacks.items():
         (tmp_path / device / "slaves").mkdir()
         (tmp_path / device / "slaves" / below).symlink_to(tmp_path / below)
-    names = (*os.listdir(tmp_path), "sdb/sdb1", "sdb/sdb10")
+    names = (*os.listdir(tmp_path), "sdb/sdb1", "sdb/sdb10", "vda/vda1")
     keys = {name: list(disk_keys._of_device(tmp_path / name)) for name in names}
-    for one, other in map(
-        str.split, ("sdb sdc", "sdb dm-0", "sdb/sdb1 dm-1", "sdb/sdb1 dm-2", "dm-3 sdb", "dm-2 dm-4")
-    ):
+    same = ["sdb sdc", "sdb dm-0", "sdb/sdb1 dm-1", "sdb/sdb1 dm-2", "dm-3 sdb", "dm-2 dm-4"]
+    same += ["vda vdb", "vda/vda1 vdb", "md0 md127", "md0 vdc", "drbd1 dm-5"]
+    different = ["sdb sdd", "sdb/sdb1 sdb/sdb10", "sdb/sdb10 dm-2", "dm-2 dm-3"]
+    different += ["vda vdc", "vdd vde", "drbd1 drbd10", "drbd10 dm-5", "md1 md2"]
+    for one, other in map(str.split, same):
         assert disk_keys.overlap(keys[one], keys[other]), (one, other)
-    for one, other in map(str.split, ("sdb sdd", "sdb/sdb1 sdb/sdb10", "sdb/sdb10 dm-2", "dm-2 dm-3")):
+    for one, other in map(str.split, different):
         assert not disk_keys.overlap(keys[one], keys[other]), (one, other)
 
 

@@ -8,9 +8,12 @@ import struct
 import pytest
 from test_ha_qemu_live import MACHINE, hosts, program  # noqa: F401
 
+from totemd.client.files import FileEntry
+from totemd.documents import encode
 from totemd.ha.core.model.conditions import Effect
 from totemd.ha.runner.guests.qemu import emulation, locks, trial
 from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ownership.rules import Contender, OwnerRecord, Terms
 
 
 @pytest.mark.parametrize(
@@ -60,3 +63,18 @@ def test_a_lock_without_a_local_process_is_another_hosts(tmp_path, monkeypatch, 
         fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 201, 1, 0))
         cause = locks.obstacle(Settings(("qemu", "-drive", f"file={image},format=raw{more}")))
     assert cause.startswith("another host") == is_named
+
+
+@pytest.mark.parametrize(
+    ("instance", "later_version", "is_named"), [("", 1, True), ("runner", 1, False), ("", 2, False)]
+)
+def test_a_standby_does_not_report_a_lock_that_may_be_the_owners(monkeypatch, instance, later_version, is_named):
+    class Files:
+        def get(self, path, consistent=False):
+            data = encode(OwnerRecord(Contender(instance, 1, "host"), Terms()))
+            return FileEntry(
+                path, "file", later_version if consistent else 1, 0, 0o644, "root", "root", 0, 1, data=data
+            )
+
+    monkeypatch.setattr(locks, "obstacle", lambda wanted: "locked")
+    assert bool(locks.obstacle_without_owner(Files(), "vm", Settings(("qemu",)))) == is_named

@@ -20,6 +20,7 @@ from totemd.record import replace
 CLOSED_MAX: Final = 32
 """How many uses a claim keeps that are no longer open."""
 
+_NO_ROOM: Final = ("full", "too_big")
 _NOUNS: Final = {
     Manner.WRITES: "disk",
     Manner.SHARES: "disk",
@@ -58,7 +59,7 @@ class Admission:
             gains = ledger.gains(named)
             if gains and not ledger.predates_claims:
                 self._refuse_if_taken(ledger, gains, wanted)
-                ledger.store(self._claim(ledger.own.digest, (*ledger.own.uses, *gains)))
+                _enter(ledger, self._claim(ledger.own.digest, (*ledger.own.uses, *gains)), gains)
 
         runs.persist(claims.PATH, attempt)
 
@@ -72,13 +73,8 @@ class Admission:
             versions.append(ledger.version)
             gains = [] if ledger.predates_claims else ledger.gains(opened)
             self._refuse_if_taken(ledger, gains, wanted)
-            try:
-                # A new version defeats a guest that has just found this claim to have lapsed. Anybody's will do.
-                ledger.store(self._claim(wanted.digest, opened), always=ledger.version == versions[0])
-            except NotApplied as error:
-                # A full store must not keep an established guest down.
-                if gains or error.code != "full":
-                    raise
+            # A new version defeats a guest that has just found this claim to have lapsed. Anybody's will do.
+            _enter(ledger, self._claim(wanted.digest, opened), gains, always=ledger.version == versions[0])
 
         runs.persist(claims.PATH, attempt)
 
@@ -136,6 +132,15 @@ class Admission:
         if {clash.use.manner, clash.other_use.manner} <= {Manner.WRITES, Manner.SHARES}:
             fix += ", or set share-rw=on for both guests if they are made to share it"
         return f"{fix}, or accept the risk: totemctl service acknowledge {self._service} {clash.kind}:{self._name}"
+
+
+def _enter(ledger: Ledger, claim: Claim, gains: Sequence[Use], *, always: bool = False) -> None:
+    try:
+        ledger.store(claim, always=always)
+    except NotApplied as error:
+        # A lack of room must not keep an established guest down.
+        if error.code not in _NO_ROOM or not ledger.are_familiar(gains):
+            raise
 
 
 def _describe(clash: Clash, is_running: bool) -> str:

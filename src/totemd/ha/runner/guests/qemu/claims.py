@@ -3,7 +3,8 @@
 Nobody has to release a claim: whoever wants the same thing finds out whether the claim still holds.
 """
 
-from collections.abc import Iterable, Sequence
+import os
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from typing import Final
@@ -81,6 +82,13 @@ def _parse(data: bytes) -> tuple[Claim, ...]:
         return ()
 
 
+def _within_reach(defined: Settings) -> Iterator[Use]:
+    """Yield the uses of another guest. A path that fails on this host does not lead to a disk that works here."""
+    for use in uses.named(defined):
+        with suppress(OSError):
+            yield from uses.identified([use])
+
+
 class Ledger:
     """One version of the claims, as a guest of `service` sees it. The methods raise TotemdClientError and OSError."""
 
@@ -106,6 +114,11 @@ class Ledger:
         """Return the uses that the guest does not have yet."""
         return [use for use in wanted if not any(old.includes(use) for old in self.own.uses)]
 
+    def are_familiar(self, gains: Iterable[Use]) -> bool:
+        """Return whether these are only files that the guest has had, with other keys, as after a failover."""
+        had = {(use.manner, use.name) for use in self.own.uses}
+        return all((use.manner, use.name) in had and os.path.isfile(use.name) for use in gains)
+
     def clashes(self, wanted: Sequence[Use]) -> list[Clash]:
         """Compare with the other claims, and take from them what is in the way but no longer holds."""
         found = []
@@ -122,9 +135,10 @@ class Ledger:
 
     def obstacles(self, gains: Sequence[Use]) -> list[Clash]:
         """Like `clashes`, but also ask the definitions of guests that only an earlier release has run."""
-        if not gains:
-            return []
         found = self.clashes(gains)
+        # The storage of those guests may hang.
+        if self.are_familiar(gains):
+            return found
         paths = {entry.path for entry in self._files.list(GUESTS, consistent=True)}
         for path in sorted(paths):
             guest, _, kind = path.removeprefix(f"{GUESTS}/").partition(".")
@@ -135,7 +149,7 @@ class Ledger:
                 self._claims[guest] = Claim(guest)
                 continue
             defined = self._definition(guest)
-            for other in uses.foreseen(defined) if defined else ():
+            for other in _within_reach(defined) if defined else ():
                 found += [Clash(use, guest, other, is_active=False) for use in gains if use.clashes_with(other)]
         for claim in list(self._claims.values()):
             if definition.path_of(KIND, claim.guest) not in paths and not self._is_active(claim):
@@ -159,7 +173,11 @@ class Ledger:
         # A typing error frees nothing.
         if defined is None or (claimed.is_open and defined.digest == claim.digest):
             return True
-        if named := [use for use in uses.foreseen(defined) if disk_keys.overlap(use.keys, claimed.keys)]:
+        try:
+            foreseen = uses.foreseen(defined)
+        except OSError:
+            return True
+        if named := [use for use in foreseen if disk_keys.overlap(use.keys, claimed.keys)]:
             return any(map(wanted.clashes_with, named))
         # A name such as /dev/sdb may lead elsewhere on this host.
         return defined.names(claimed.name)

@@ -28,6 +28,8 @@ _SHARED_FILE_SYSTEM: Final = re.compile(
 )
 _RBD_FILES: Final = {"pool": "pool", "namespace": "pool_ns", "image": "name"}
 _WHOLE_MAPPINGS: Final = ("mpath-", "CRYPT-")
+_NO_UUID: Final = "00000000-0000-0000-0000-000000000000"
+"""That of each RAID whose metadata the kernel does not read, such as a firmware's."""
 _FS_IOC_GETVERSION: Final = 0x80007601 | struct.calcsize("l") << 16
 _URL: Final = re.compile(r"(\w+)(?:\+\w+)?://(?:[^/]*@)?([^/?]*)/?([^?]*)(?:\?(?:.*&)?socket=([^&]*))?")
 _SHORT_NBD: Final = re.compile(r"nbd:(?:unix:)?(.*?)(?::exportname=(.*))?$")
@@ -46,7 +48,7 @@ def of_path(path: str) -> tuple[str, ...]:
     """Return the keys of a file or device; none if it is missing, or holds no data. Raises OSError."""
     try:
         found = os.stat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except (FileNotFoundError, NotADirectoryError, ValueError):
         return ()
     if stat.S_ISREG(found.st_mode):
         return tuple(_of_file(os.path.realpath(path), found))
@@ -116,7 +118,7 @@ def _of_device(device: Path) -> Iterator[str]:
     elif device.name.startswith("rbd"):
         image = SYS / "bus/rbd/devices" / device.name.removeprefix("rbd")
         yield from of_network({"driver": "rbd", **{key: _read(image / file) for key, file in _RBD_FILES.items()}})
-    elif uuid := _read(device / "dm/uuid") or _read(device / "md/uuid"):
+    elif uuid := _read(device / "dm/uuid") or _read(device / "md/uuid").replace(_NO_UUID, ""):
         yield f"uuid {uuid}"
         yield from _of_mapping(device, uuid)
     else:
@@ -188,4 +190,5 @@ def _network_key(driver: str, server: str, resource: str) -> tuple[str]:
     place = _host() if _LOCAL_SERVER.match(server) else ""
     server = re.sub(r"[][]", "", _DEFAULT_PORT.sub("", server)).lower()
     # The name of an export may be all that protects it.
-    return (f"{driver} {hashlib.sha256(f'{place} {server} {resource}'.encode()).hexdigest()[:32]}",)
+    digest = hashlib.sha256(f"{place} {server} {resource}".encode(errors="replace"))
+    return (f"{driver} {digest.hexdigest()[:32]}",)

@@ -115,7 +115,7 @@ def _plain(name: str) -> str:
     """Give all nodes of one image the same name."""
     if name.startswith("json:"):
         given = _lowest(options.properties(name.removeprefix("json:")))
-        name = given.get("filename") or f"json:{json.dumps(given, sort_keys=True)}"
+        name = str(given.get("filename") or "") or f"json:{json.dumps(given, sort_keys=True)}"
     return name if is_url(name) else os.path.normpath(os.path.join("/", name))
 
 
@@ -132,8 +132,13 @@ def _connected_macs(listing: str) -> Iterator[str]:
 
 def foreseen(wanted: Settings) -> tuple[Use, ...]:
     """Return what a definition names, with keys. In doubt it says less than QEMU would. Raises OSError."""
+    return identified(named(wanted))
+
+
+def named(wanted: Settings) -> tuple[Use, ...]:
+    """Like `foreseen`, but without keys."""
     given = list(options.split(wanted.command[1:]))
-    return identified((*_named_disks(given), *(Use(Manner.MAC, address) for address in _named_macs(given))))
+    return *_named_disks(given), *(Use(Manner.MAC, address) for address in _named_macs(given))
 
 
 def _named_disks(given: list[options.Option]) -> Iterator[Use]:
