@@ -1,16 +1,20 @@
 """An administrator's monitor and console, with Debian's QEMUs. test_linux_guest.py has the commands on booted hosts."""
 
 import json
+import os
 import shlex
 import signal
 import threading
+from argparse import Namespace
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from test_ha_qemu_live import VIRTIO, hosts, program  # noqa: F401
 
 from totemd.errors import OperatorError
-from totemd.ha.runner.guests.qemu import console, monitor, runtime
+from totemd.ha.core.guests.handover import Commitment
+from totemd.ha.runner.guests.qemu import commands, console, monitor, runtime
 
 pytestmark = [pytest.mark.root]
 
@@ -87,6 +91,48 @@ def test_a_command_does_not_interfere_with_another_operation(site, monkeypatch):
     with runtime.turn(site.runtime), pytest.raises(OperatorError, match="starting, moving or stopping"):
         monitor.execute(site.runtime, "stop")
     site.counts_on()
+
+
+def test_a_guest_whose_memory_may_be_on_another_node_cannot_be_continued(site):
+    monitor.execute(site.runtime, "stop")
+    for commitment in (Commitment.NAMING, Commitment.ENDING):
+        runtime.commit(site.runtime, commitment)
+        with pytest.raises(OperatorError, match="may have its memory"):
+            monitor.execute(site.runtime, "cont")
+    runtime.commit(site.runtime, Commitment.NONE)
+    assert monitor.execute(site.runtime, "info status").text == "VM status: paused"
+    (site.runtime / "left").touch()
+    with pytest.raises(OperatorError, match="has left"):
+        monitor.execute(site.runtime, "cont")
+
+
+def test_ctrl_z_waits_until_the_guests_turn_is_free(tmp_path, monkeypatch):
+    directory = tmp_path / "vm"
+    directory.mkdir()
+    (directory / "pid").write_text(str(os.getpid()))
+    was_free = []
+
+    def suspend(*_):
+        with suppress(BlockingIOError), runtime.turn(directory, wait=False):
+            was_free.append(True)
+
+    monkeypatch.setattr(monitor.Qemu, "ask", lambda *_: signal.raise_signal(signal.SIGTSTP))
+    before = signal.signal(signal.SIGTSTP, suspend)
+    try:
+        monitor.execute(directory, "savevm")
+    finally:
+        signal.signal(signal.SIGTSTP, before)
+    assert was_free == [True]
+
+
+def test_the_guests_text_cannot_control_the_terminal(capsys):
+    text = "\x1b]0;title\x07\x9b2J"
+    commands._show(Namespace(json=False), monitor.Answer(text, text))
+    commands._show(Namespace(json=True), monitor.Answer(text, text))
+    with pytest.raises(OperatorError) as refusal:
+        commands._show(Namespace(json=False), monitor.Answer(text, text, is_refusal=True))
+    lines = [*capsys.readouterr().out.splitlines(), str(refusal.value)]
+    assert [line.isprintable() for line in lines] == [True] * 3
 
 
 def backup(site, **more):

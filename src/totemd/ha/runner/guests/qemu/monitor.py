@@ -7,6 +7,7 @@ The functions raise OperatorError or OSError.
 import json
 import os
 import re
+import signal
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from totemd.errors import OperatorError
+from totemd.ha.core.guests.handover import source_may_continue
 from totemd.ha.runner.guests.qemu import runtime
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.record import record
@@ -114,12 +116,18 @@ class _Busy(OperatorError):
 
 @contextmanager
 def _connected(directory: Path) -> Iterator[Qemu]:
+    # After Ctrl-Z, this process would keep every stop and move from its turn.
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTSTP])
     try:
         with runtime.turn_within(directory, TURN_S):
             pid = runtime.read_pid(directory)
             if not pid or (directory / "left").exists():
                 raise OperatorError(f"{directory.name} has stopped, or has left this node")
+            if not source_may_continue(runtime.read_commitment(directory), is_revoked=False):
+                raise _Busy(f"another node may have its memory, so {directory.name} takes no command for now")
             with closing(Qemu(directory, pid)) as qemu:
                 yield qemu
     except BlockingIOError:
         raise _Busy(f"{directory.name} is starting, moving or stopping; try again afterwards") from None
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
