@@ -1,4 +1,4 @@
-"""Keeps a guest from booting with a disk or a MAC address of another one, and reports those that run so (MIG-13)."""
+"""Keeps a guest from booting with a disk or a MAC address of another one, and reports those that run so (MIG-16)."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -1,4 +1,4 @@
-"""The shared file /guests/.claims, which says what disks and MAC addresses each guest has (MIG-13).
+"""The shared file /guests/.claims, which says what disks and MAC addresses each guest has (MIG-16).
 
 Nobody has to release a claim: whoever wants the same thing finds out whether the claim still holds.
 """
