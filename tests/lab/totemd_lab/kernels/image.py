@@ -111,7 +111,7 @@ def archive_initramfs(root: Path, init: str, busybox: Path, modules: Iterable[Pa
     _write(root / "init", init, 0o755)
     names = "\n".join(str(path.relative_to(root)) for path in sorted(root.rglob("*")))
     archive = root.with_suffix(".cpio")
-    command = [str(busybox), "cpio", "-oH", "newc", "-F", archive]
+    command = [str(busybox), "cpio", "-oH", "newc", "-F", str(archive)]
     subprocess.run(command, cwd=root, input=names, text=True, check=True, capture_output=True)
     return archive
 
