@@ -15,6 +15,8 @@ from totemd.ha.runner.guests.qemu import emulation, locks, trial
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.mark.parametrize(
     ("command", "is_found"),
