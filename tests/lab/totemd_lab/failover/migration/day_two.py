@@ -4,7 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from fnmatch import fnmatch
 from itertools import takewhile
 from math import inf
@@ -18,7 +18,7 @@ from totemd_lab.failover.latent.predictions import ask
 from totemd_lab.failover.migration.changes import CHANGES, DURING, Change, Occasion, Scene
 from totemd_lab.failover.migration.installation import Installation
 from totemd_lab.failover.migration.moves import Move
-from totemd_lab.failover.migration.rounds import save_evidence, say, settle
+from totemd_lab.failover.migration.rounds import Round, judged, save_evidence, say, settle
 from totemd_lab.judges.guests import (
     ANNOUNCE_BOOT,
     Copy,
@@ -78,14 +78,6 @@ class Event(NamedTuple):
     """Whether the changed guest moves once more."""
 
 
-@dataclass(frozen=True)
-class Round:
-    seed: int
-    own_mount: bool
-    dirty_mib_per_s: float
-    events: list[Event]
-
-
 class Tally:
     """Counts what has become of the guest after each kind of change."""
 
@@ -134,13 +126,11 @@ def draw(seed: int, patterns: Sequence[str] = ()) -> Round:
 
 def play(drawn: Round, image: Image, tally: Tally, deadline: float = inf, evidence: Path | None = None) -> int:
     """Play a round, and return the number of its events that began before `deadline`. Raises Violation."""
-    storage = "its own mount" if drawn.own_mount else "a shared directory"
-    say(f"seed {drawn.seed}: the guest is on {storage}, and dirties {drawn.dirty_mib_per_s} MiB/s")
-    violations = []
+    drawn.announce()
     played = 0
     with ExitStack() as stack:
         hosts = Installation(stack, image, own_mount=drawn.own_mount, dirty_mib_per_s=drawn.dirty_mib_per_s)
-        try:
+        with judged(hosts, evidence) as violations:
             for event in takewhile(lambda _: time.monotonic() < deadline, drawn.events):
                 played += 1
                 owner = hosts.renew(CHANGES[event.case.name].definition)
@@ -154,11 +144,6 @@ def play(drawn: Round, image: Image, tally: Tally, deadline: float = inf, eviden
                     tally.counts[event.case.name, "violated"] += 1
                     tally.violations.append(line)
                     violations.append(violation)
-        except Exception:
-            save_evidence(hosts, evidence)
-            raise
-    if violations:
-        raise violations[0]
     return played
 
 

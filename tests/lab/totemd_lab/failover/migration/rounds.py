@@ -4,8 +4,8 @@ import json
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from fnmatch import fnmatch
 from itertools import takewhile
@@ -62,7 +62,12 @@ class Round:
     seed: int
     own_mount: bool
     dirty_mib_per_s: float
-    events: list[Event]
+    events: list[Any]
+    """Those of this module, or of day two."""
+
+    def announce(self) -> None:
+        storage = "its own mount" if self.own_mount else "a shared directory"
+        say(f"seed {self.seed}: the guest is on {storage}, and dirties {self.dirty_mib_per_s} MiB/s")
 
 
 class Coverage:
@@ -111,13 +116,11 @@ def draw(seed: int, patterns: Sequence[str] = ()) -> Round:
 
 def play(drawn: Round, image: Image, coverage: Coverage, deadline: float = inf, evidence: Path | None = None) -> int:
     """Play a round, and return the number of its events that began before `deadline`. Raises Violation."""
-    storage = "its own mount" if drawn.own_mount else "a shared directory"
-    say(f"seed {drawn.seed}: the guest is on {storage}, and dirties {drawn.dirty_mib_per_s} MiB/s")
-    violations = []
+    drawn.announce()
     played = 0
     with ExitStack() as stack:
         hosts = GuestHosts(stack, image, own_mount=drawn.own_mount)
-        try:
+        with judged(hosts, evidence) as violations:
             hosts.add_guest(_MEMORY_MIB, drawn.dirty_mib_per_s, _OPTIONS)
             move_live(hosts, others(settle(hosts))[0])
             hosts.shell(NAMES[0], f"totemctl service set vm1 {_LIMITS}")
@@ -127,12 +130,20 @@ def play(drawn: Round, image: Image, coverage: Coverage, deadline: float = inf, 
                     say(f"    VIOLATION: {violation}; replay: --seed {drawn.seed} --migration {event.case}")
                     save_evidence(hosts, evidence)
                     violations.append(violation)
-        except Exception:
-            save_evidence(hosts, evidence)
-            raise
+    return played
+
+
+@contextmanager
+def judged(hosts: GuestHosts, evidence: Path | None) -> Iterator[list[Violation]]:
+    """Save the evidence of an error. Without one, raise the first violation that the round has put into the list."""
+    violations: list[Violation] = []
+    try:
+        yield violations
+    except Exception:
+        save_evidence(hosts, evidence)
+        raise
     if violations:
         raise violations[0]
-    return played
 
 
 def save_evidence(hosts: GuestHosts, parent: Path | None) -> None:
