@@ -47,12 +47,18 @@ def why_not_saved(name: str, guest: Running) -> str:
 def lack_of_room(guest: Running) -> str:
     """Return why a save may fail. It is tried anyway, because a state leaves out unused memory. This may hang."""
     directory = guest.settings.state_directory
-    needed_mib = memory_mib(settings.KIND, guest.settings.command)
-    with suppress(OSError):
+    if not directory:
+        return ""
+    try:
         found = os.statvfs(directory)
-        # Some file systems report no size.
-        if found.f_blocks and found.f_bavail * found.f_frsize < needed_mib * MIB:
-            return f"{directory} has less free space than its {format_mib(needed_mib)} of memory"
+    except OSError as error:
+        return f"{directory} cannot be examined: {error.strerror}"
+    if found.f_flag & os.ST_RDONLY:
+        return f"{directory} is read-only"
+    needed_mib = memory_mib(settings.KIND, guest.settings.command)
+    # Some file systems report no size.
+    if found.f_blocks and found.f_bavail * found.f_frsize < needed_mib * MIB:
+        return f"{directory} has less free space than its {format_mib(needed_mib)} of memory"
     return ""
 
 

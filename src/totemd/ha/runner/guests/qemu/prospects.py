@@ -44,8 +44,11 @@ def of_move(
     else:
         return
     yield warning
-    # Accepting what the definition implies must not hide a later hot-plug or a full disk.
-    if warning.id in service.acknowledged and (change := mobility.change(guest) or (why_not_live and lack_of_room)):
+    # Accepting what the definition implies must not hide a later hot-plug, a full disk or a lost record.
+    change = mobility.change(guest)
+    if why_not_live and guest.settings.state_directory and not mobility.obstacle(guest):
+        change = why_not_saved
+    if change and warning.id in service.acknowledged:
         text = f"a planned move would boot the guest cold, because {change}"
         yield Condition(COLD_MOVE, name, text[:EVIDENCE_LENGTH_MAX])
 
