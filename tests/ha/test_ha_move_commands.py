@@ -124,6 +124,16 @@ def test_no_move_begins_towards_another_image(admin, files, source, manner):
     assert not any("block job" in warning for warning in drain.warnings)
 
 
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize(("manner", "why_not_live"), [(Manner.SAVE, ""), (Manner.ANY, "it has several guests")])
+def test_no_drain_saves_a_guest_for_a_node_with_another_image(admin, files, manner, why_not_live, dry_run):
+    files.answers[1] = Assessment(why_not_live=why_not_live, barriers=(Barrier(2, "a file", keeps_guest=True),))
+    before = dict(files.contents)
+    with pytest.raises(Refused, match="because a file; the guest keeps running"):
+        admin.drain(1, manner=manner, dry_run=dry_run)
+    assert files.contents == before
+
+
 @pytest.mark.parametrize("holdup", ["none", "copy", "maintenance has just ended"])
 def test_a_drain_is_refused_for_a_service_without_another_node_whatever_holds_it_for_now(admin, files, holdup):
     files.edit(Definition, DEFINITION, allow=(1,))

@@ -8,7 +8,7 @@ from typing import Final
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests, why_not_live
-from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.inquiries import Assessment, Barrier
 from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
 from totemd.ha.core.placing.layout import Destination
 from totemd.ha.status import View
@@ -77,7 +77,7 @@ def _method(
     source = answers.get(placement.standing.owner, _NO_ANSWER)
     if source.why_not_now:
         return MoveMethod.REFUSED, source.why_not_now
-    barrier = next((one for one in source.barriers if one.nodeid == destination.nodeid), None)
+    barrier = _barrier(source, destination)
     if source.why_it_stays:
         return MoveMethod.REFUSED, source.why_it_stays
     if barrier and barrier.keeps_guest:
@@ -101,6 +101,10 @@ def _method(
         if answer.problem and not answer.is_problem_of_boot:
             return MoveMethod.UNKNOWN, f"{view.label(nodeid)} cannot tell: {answer.problem}"
     return MoveMethod.LIVE, ""
+
+
+def _barrier(source: Assessment, destination: Destination) -> Barrier | None:
+    return next((one for one in source.barriers if one.nodeid == destination.nodeid), None)
 
 
 def _method_without_copy(view: View, name: str, source: Assessment) -> tuple[MoveMethod, str]:
@@ -137,6 +141,19 @@ def check_now(plan: Iterable[PlannedMove], answers: Mapping[NodeId, Assessment])
         if move.method is MoveMethod.REFUSED:
             advice = "wait for the job's end, or cancel it" if awaits_job(answers) else "the guest keeps running"
             raise Refused("invalid", f"nothing was changed: {move.text}; {advice}")
+
+
+def check_save(
+    view: View, name: str, destination: Destination, answers: Mapping[NodeId, Assessment], manner: Manner
+) -> None:
+    """Raise Refused if a guest would be saved for a node with other images. Its owner looks only before a copy."""
+    placement = view.placement(name)
+    source = answers.get(placement.standing.owner, _NO_ANSWER)
+    barrier = _barrier(source, destination)
+    if barrier is None or not barrier.keeps_guest:
+        return
+    if manner is Manner.SAVE or source.why_not_live or why_not_live(placement, destination, view.label):
+        check_now([forecast(view, name, destination, answers, manner)], answers)
 
 
 def check_live(plan: Iterable[PlannedMove]) -> None:

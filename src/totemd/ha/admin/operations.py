@@ -421,6 +421,8 @@ class Admin:
             # The trials may have ruled out nodes.
             view = self._access.current_view()
             destinations = rebalance(view.placements, view.absent_stores)
+        for name, destination in destinations.items():
+            moves.check_save(view, name, destination, answers.get(name, {}), manner)
         plan = tuple(moves.forecast(view, name, to, answers.get(name, {}), manner) for name, to in destinations.items())
         if manner is Manner.LIVE:
             moves.check_live(plan)
@@ -531,6 +533,7 @@ class Admin:
             if policy == view.snapshot.policy and not requests:
                 return {}
             for name, destination in _destinations_of_drain(view, forecasts[0]).items():
+                moves.check_save(view, name, destination, answers.get(name, {}), manner)
                 plan.append(moves.forecast(view, name, destination, answers.get(name, {}), manner))
             if manner is Manner.LIVE:
                 moves.check_live(plan)
