@@ -313,6 +313,62 @@ def test_after_a_replacement_at_the_switch_the_guest_waits_for_its_file(site, mo
     assert not site.finding()
 
 
+def test_a_qemu_that_has_opened_a_replacement_as_it_continued_is_ended(site, monkeypatch):
+    ask = Qemu.ask
+
+    def replacing(qemu, command, *arguments):
+        if command == "cont":
+            restore(site.disk)
+        return ask(qemu, command, *arguments)
+
+    site.boot()
+    site.guest.stop(site.qemu, moving=True)
+    monkeypatch.setattr(Qemu, "ask", replacing)
+    with pytest.raises(OperatorError, match=r"the guest was ended, because .*boot\.raw no longer leads"):
+        site.start()
+    monkeypatch.setattr(Qemu, "ask", ask)
+    site.log.clear()
+    site.start()
+    assert "boots cold" in site.log[0]
+
+
+def test_a_source_that_opens_a_replacement_as_it_takes_the_guest_back_is_ended(site, monkeypatch):
+    ask = Qemu.ask
+
+    def replacing(qemu, command, *arguments):
+        if command == "cont":
+            restore(site.disk)
+        return ask(qemu, command, *arguments)
+
+    def refuse(*_):
+        raise sending.Unconfirmed("a fault")
+
+    site.boot()
+    monkeypatch.setattr(sending.Handover, "confirm", refuse)
+    monkeypatch.setattr(Qemu, "ask", replacing)
+    with pytest.raises(QemuError, match="the guest was ended"):
+        site.migrate()
+    assert site.qemu.wait_for_exit(0)
+
+
+def test_after_a_replacement_at_the_end_of_a_save_the_guest_is_kept(site, monkeypatch):
+    undo = []
+    seal = state.StateFile.seal
+
+    def disturbed(*arguments):
+        seal(*arguments)
+        undo.append(restore(site.disk))
+
+    site.boot()
+    monkeypatch.setattr(state.StateFile, "seal", disturbed)
+    with pytest.raises(OperatorError, match="no longer leads"):
+        site.guest.stop(site.qemu, moving=True, may_refuse=True)
+    assert not list(site.states.iterdir())
+    undo[0]()
+    site.qemu.unpause()
+    site.hosts.counts_on()
+
+
 def test_a_replacement_during_a_save_refuses_the_move(site, monkeypatch):
     site.boot()
     save = Qemu.save
