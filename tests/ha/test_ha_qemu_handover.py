@@ -41,6 +41,7 @@ from totemd.ha.runner.guests.qemu import (
     sharing,
     state,
     transfer,
+    unloadable,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.drives import Drive
@@ -336,6 +337,15 @@ def test_the_memory_outlasts_the_source_once_it_is_named(nodes, step):
     assert nodes.start_on(TARGET) == (step >= NAMED)
 
 
+def test_a_receiver_ends_when_its_memory_is_discarded(nodes, monkeypatch):
+    monkeypatch.setattr("totemd.ha.core.guests.handover.SUPERSEDED_S", 1e-9)
+    nodes.migrate()
+    nodes.discarded = ("0" * 32,)
+    assert [nodes.is_unwanted(), nodes.is_unwanted()] == [False, False]
+    nodes.discarded = (runs.read_run(nodes, "vm").ident,)
+    assert [nodes.is_unwanted(), nodes.is_unwanted()] == [False, True]
+
+
 def test_a_source_that_cannot_take_the_name_back_never_runs_again(nodes):
     nodes.migrate_until(NAMED)
     nodes.put = lose_connection
@@ -382,6 +392,34 @@ def test_a_guest_that_another_monitor_has_continued_stays(nodes):
         nodes.migrate()
     assert nodes.recover()
     assert nodes.is_unwanted()
+
+
+def test_a_block_job_that_begins_in_the_pause_keeps_the_guest(nodes):
+    def put(path, data, **options):
+        if b"in the memory" in data:
+            nodes.jobs = ["late"]
+        return nodes.files.put(path, data, **options)
+
+    nodes.put = put
+    with pytest.raises(jobs.Busy, match="late"):
+        nodes.migrate()
+    assert nodes.recover()
+    assert nodes.qemu.state == "running"
+    assert nodes.is_unwanted()
+
+
+def test_a_failed_start_of_the_service_is_noted_only_where_the_memory_waits(nodes):
+    def noted(nodeid, cause):
+        unloadable.note_for_receiver(nodes.directory, "vm", "vm", nodeid, cause)
+        return unloadable.read(nodes.directory)
+
+    assert noted(TARGET, "no move") is None
+    nodes.migrate()
+    assert noted(SOURCE, "elsewhere") is None
+    assert noted(TARGET, "no mount").run == runs.read_run(nodes, "vm")
+    assert noted(TARGET, "later").cause == "no mount"
+    assert nodes.start_on(TARGET)
+    assert noted(TARGET, "another unit") is None
 
 
 def test_the_guest_stays_if_the_receiver_has_not_loaded_its_memory(nodes, monkeypatch):

@@ -44,6 +44,14 @@ def last_start(hosts, node):
     return hosts.shell(node, f"journalctl --sync; journalctl -u {UNIT} | grep -E 'has resumed|boots cold' | tail -n 1")
 
 
+def wait_until_unloadable(hosts):
+    def is_critical():
+        health = hosts.shell(NAMES[0], "totemctl health", check=False)
+        return re.search("CRITICAL.*unloadable-state:vm1", health)
+
+    hosts.wait("health names the memory", is_critical, 20)
+
+
 @contextmanager
 def drop_in(hosts, node, text):
     hosts.shell(node, f"cat >{DROP_IN} && systemctl daemon-reload", f"[Service]\n{text}\n")
@@ -112,10 +120,32 @@ def test_the_memory_waits_on_a_target_that_cannot_resume_until_that_is_repaired(
     with drop_in(hosts, target, fault):
         move(hosts, target, "--no-wait")
         hosts.wait("another node has tried", lambda: hosts.shell(source, refusal, check=False), 90)
+        wait_until_unloadable(hosts)
     hosts.wait("the target tries again", hosts.runs_on, 90)
     assert hosts.wait_for_guest() == target
     assert last_start(hosts, target) != before
     assert LIVE in last_start(hosts, target)
+
+
+@pytest.mark.parametrize("is_drained", [False, True], ids=["move", "drain to the only other node"])
+def test_memory_that_its_target_cannot_resume_is_critical_and_can_be_discarded(hosts, is_drained):
+    source = settle(hosts)
+    target, third = others(source)
+    with ExitStack() as stack:
+        # As with a mount that fails, the guest's own start command never runs.
+        stack.enter_context(drop_in(hosts, target, "ExecStartPre=false"))
+        if is_drained:
+            for node in (third, source):
+                hosts.shell(source, f"totemctl node drain {node} --no-wait")
+                stack.callback(hosts.shell, source, f"totemctl node undrain {node}")
+        else:
+            move(hosts, target, "--no-wait")
+        wait_until_unloadable(hosts)
+        hosts.expected_boot += 1
+        hosts.shell(source, "totemctl service start vm1 --discard-memory", timeout_s=120)
+        hosts.wait("the guest boots", hosts.runs_on, 60)
+        assert "boots cold" in last_start(hosts, hosts.wait_for_guest())
+    hosts.connect()
 
 
 def test_a_target_that_shuts_down_after_the_hand_over_resumes_the_guest_and_passes_it_on(hosts):

@@ -327,6 +327,8 @@ class SystemdWorkload:
             self.is_excused = parts.mount_need.excuse_failure(was_running=self.state is State.RUNNING)
         if state in (State.STARTING, State.PAUSED, State.FAILED):
             detail = parts.mount_need.explain(detail)
+        if state is State.FAILED:
+            self.guests.note_failed_start(detail[:REASON_LENGTH_MAX])
         if state in (State.RUNNING, State.BLOCKED, State.STRAY):
             with SHORTAGES.tolerated():
                 self.started_versions = drivers.started_versions(parts.units.payloads.units)

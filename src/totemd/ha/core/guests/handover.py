@@ -80,7 +80,7 @@ def receiver_ends(mention: Mention, *, is_confirmed: bool, is_abandoned: bool, s
 
     It `is_confirmed` once it has told the source that it has all memory. It `is_abandoned` if the source no longer
     owns the service, or the time for the copy is long over. `superseded_s` is how long the note's run has not been the
-    latest run of a service that is started or has an owner.
+    latest run of a service that is started or has an owner, or has been discarded.
     """
     match mention:
         case Mention.NONE:

@@ -181,7 +181,7 @@ class Attendant(ServiceSource):
         """Watch or try the guests. With `afresh`, do not rely on earlier trials."""
         self._report(replace(self.transfer, has_receiver=self._has_receiver()))
         for guest in self._attended():
-            await guest.recall_failure()
+            await guest.recall_failure(self._nodeid)
             # During a stop, a trial could keep the service's mount busy.
             if self._is_stopped() or guest.directory.exists():
                 await guest.examine(self._provided, afresh=afresh, is_started=self._service().started)
@@ -324,6 +324,11 @@ class Attendant(ServiceSource):
         self._starting_at = time.monotonic()
         self.transfer = replace(self.transfer, pause_s=0.0)
 
+    def note_failed_start(self, cause: str) -> None:
+        """Take note of a failure that may have come before a guest's own start command, such as that of a mount."""
+        for guest in self.units.values():
+            guest.failed_start = cause if guest.has_receiver else ""
+
     def note_started(self) -> None:
         """Learn whether the units' start has resumed a guest from a receiver."""
         for guest in self.units.values():
@@ -372,6 +377,8 @@ class _Guest:
         self.result = self._verdict = _Result()
         self.has_job = False
         self.failure: unloadable.Failure | None = None
+        self.failed_start = ""
+        """Why the service's start has failed beside a receiver, until `recall_failure` has dealt with that."""
         self.lookout = Lookout(name)
         self._circumstances: object = None
         self._expires_at = 0.0
@@ -464,8 +471,14 @@ class _Guest:
             why_not_saved = mobility.why_not_saved(self.name, guest) or unrecorded
         return mover, guest, Obstacles(why_not_live, why_not_saved, jobs.obstacle(guest.jobs))
 
-    async def recall_failure(self) -> None:
+    async def recall_failure(self, nodeid: NodeId) -> None:
         """Update `failure`."""
+        if self.failed_start and self.lookout.service:
+            service, _ = self.lookout.service
+            note = partial(unloadable.note_for_receiver, self.directory, self.name, service, nodeid, self.failed_start)
+            with suppress(OSError, MemoryError, OperatorError, TotemdClientError):
+                await in_thread(note, abandon_on_cancel=True)
+                self.failed_start = ""
         if not os.access(unloadable.path(self.directory), os.F_OK):
             self.failure = None
             return

@@ -234,6 +234,8 @@ class Keeper:
             is_awaited = runs.is_latest(self._files, self._name, note.run) and runs.has_service(
                 self._files, order.service
             )
+            # A drained source boots the guest only once this receiver has ended.
+            is_awaited = is_awaited and not runs.is_discarded(self._files, order.service, note.run)
             self._superseded_at = inf if is_awaited else min(self._superseded_at, now)
             is_abandoned |= has_source_left or not is_awaited
             mention = note.mention(order.ident)

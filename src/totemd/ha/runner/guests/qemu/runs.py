@@ -150,6 +150,14 @@ def has_service(files: Files, service: str) -> bool:
         return True
 
 
+def is_discarded(files: Files, service: str, run: Run) -> bool:
+    """Return whether an administrator has given up the memory of this run. Raises TotemdClientError."""
+    try:
+        return run.ident in read_service(files, service).discarded_runs
+    except InvalidDocument:
+        return False
+
+
 def write_note(files: Files, name: str, note: Note) -> bool:
     """Return whether the note is stored."""
     try:

@@ -12,6 +12,7 @@ from totemd.ha.core.model.warning_kinds import UNLOADABLE_STATE
 from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu import runs
 from totemd.ha.runner.guests.qemu.runs import Run
+from totemd.ids import NodeId
 from totemd.record import record
 
 _STORE_S: Final = 2.0
@@ -47,6 +48,17 @@ def note(files: Files, directory: Path, name: str, service: str, cause: str) -> 
         run = runs.read_run(files, name)
         if run.ident:
             update(path(directory), encode(Failure(name, service, run, cause)).decode())
+
+
+def note_for_receiver(directory: Path, name: str, service: str, nodeid: NodeId, cause: str) -> None:
+    """Record a failed start of the service on this node, if the guest's memory waits here. Raises as `read` does."""
+    # The guest's own start command knows the cause better.
+    if read(directory):
+        return
+    with files_at(None, "guest", _STORE_S) as files:
+        stored, _ = runs.read_note(files, name)
+    if stored.holder.nodeid == nodeid:
+        update(path(directory), encode(Failure(name, service, stored.run, cause)).decode())
 
 
 def read(directory: Path) -> Failure | None:
