@@ -1099,6 +1099,11 @@ MOVED_NAMES = {
         "host.shortage.deadline": "SLEEP_MAX_S",
     },
     "ha.runner.guests.definition": {"ha.definitions": "BYTES_MAX"},
+    "ha.runner.guests.qemu.attendant": {"ha.runner.guests.qemu.attended": "FAILED_TRIAL_S HUNG_S"},
+    "ha.runner.guests.qemu.lifecycle": {
+        "ha.runner.guests.qemu.runtime": "Started",
+        "ha.runner.guests.qemu.stopper": "BUTTON_S",
+    },
     "ha.runner.audits.survey": {"ha.core.model.reports": "SURVEY_S"},
     "ha.runner.process": {
         "ha.core.node.shutdown": "RELEASE_S",

@@ -24,6 +24,7 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.runner.guests.qemu import (
     attachment,
     attendant,
+    attended,
     complaints,
     diskless,
     hardware,
@@ -576,10 +577,10 @@ def test_a_silent_target_is_no_reason_to_boot_a_guest_but_an_announced_obstacle_
 def foreseen(nodes, monkeypatch, service=SERVICE):
     """Return the owner's warnings about the next move, by id."""
     monkeypatch.setattr(runtime, "DIRECTORIES", nodes.directory.parent)
-    monkeypatch.setattr(attendant, "_other_members", lambda: [TARGET])
+    monkeypatch.setattr(attended, "_other_members", lambda: [TARGET])
     monkeypatch.setattr(prospects.orders, "ask", nodes.ask)
     monkeypatch.setattr(diskless, "obstacle", lambda *_: "")
-    guest = attendant._Guest("vm")
+    guest = attended.AttendedGuest("vm")
     guest.directory = nodes.directory
     guest._connected = lambda **_: nullcontext(nodes.qemu)
     found = trio.run(partial(guest._foresee_leaving, "vm", service, Provided(), has_siblings=False))
@@ -844,7 +845,7 @@ def test_the_runner_stops_the_service_only_if_the_guest_has_left(tmp_path, monke
     (tmp_path / "totemd-services").write_text(f"#!/bin/sh\n{script}\n")
     (tmp_path / "totemd-services").chmod(0o755)
     guests = attendant.Attendant(SOURCE, lambda: SERVICE, lambda: False, interrupt_the_copy)
-    guests.units = {"ha-qemu@vm.service": attendant._Guest("vm")}
+    guests.units = {"ha-qemu@vm.service": attended.AttendedGuest("vm")}
     guests.expect_migration(must_leave=False)
     assert trio.run(guests.migrate, {"PATH": f"{tmp_path}:/usr/bin:/bin"}, TARGET) == cause
     assert guests.transfer.is_impossible == is_impossible
