@@ -717,6 +717,16 @@ def test_a_block_job_refuses_a_save_unless_the_guest_must_leave(world, monkeypat
     assert world.start()
 
 
+def test_a_state_whose_qemu_is_gone_can_be_discarded_for_the_edited_definition(world, monkeypatch):
+    world.save()
+    world.define("qemu-kvm")
+    monkeypatch.setattr(settings.shutil, "which", lambda program: program == "qemu-kvm")
+    with pytest.raises(OperatorError, match=r"kvm is not installed.*--discard-memory"):
+        world.start()
+    world.discarded = (unloadable.read(world.runtime_directory).run.ident,)
+    assert not world.start()
+
+
 def test_an_unloadable_state_is_reported_until_it_is_discarded_and_later_states_resume(world):
     world.save()
     world.rejects = True

@@ -44,6 +44,10 @@ class _Failed(Exception):
         self.has_state = has_state
 
 
+class _Diverted(OperatorError):
+    """QEMU lacks an image that the guest has written to. Discarding the memory would not help."""
+
+
 class Starter(HostedGuest):
     """Starts the guest."""
 
@@ -81,8 +85,14 @@ class Starter(HostedGuest):
                     memory.load(qemu)
                 else:
                     admission.before_boot(wanted, qemu)
-            except (Unusable, OSError) as error:
-                raise _Failed(error, has_state=memory is not None or isinstance(error, Unusable)) from None
+            except _Diverted:
+                raise
+            except (OperatorError, OSError) as error:
+                # The memory's own settings may be at fault, such as a QEMU that is gone. No edit changes those.
+                has_state = memory is not None or isinstance(error, Unusable)
+                if has_state or isinstance(error, OSError):
+                    raise _Failed(error, has_state=has_state) from None
+                raise
             run = runs.begin(self._files, self._name, self._service, token, note.run)
             started = Started(run, wanted, service.request, opened, devices)
             if memory:
@@ -160,7 +170,7 @@ class Starter(HostedGuest):
 
     def _check_images(self, note: Note, opened: Sequence[drives.Drive]) -> None:
         if lost := set(note.images).difference(*(drive.images for drive in opened)):
-            raise OperatorError(
+            raise _Diverted(
                 f"{self._name} last wrote to {', '.join(sorted(lost))}: name that image in "
                 f"{definition.path_of(KIND, self._name)}, or boot without it: {self._how_to_discard()}"
             )
