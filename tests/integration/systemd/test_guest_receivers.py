@@ -143,7 +143,6 @@ def test_memory_that_its_target_cannot_resume_is_critical_and_can_be_discarded(h
         wait_until_unloadable(hosts)
         hosts.expected_boot += 1
         hosts.shell(source, "totemctl service start vm1 --discard-memory", timeout_s=120)
-        hosts.wait("the guest boots", hosts.runs_on, 60)
         assert "boots cold" in last_start(hosts, hosts.wait_for_guest())
     hosts.connect()
 

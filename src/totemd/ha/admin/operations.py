@@ -285,7 +285,8 @@ class Admin:
 
         # A report follows the failed start by a few seconds.
         self._wait_while(is_unreported, REPORTS_S)
-        return self._settle(name, decide)
+        version = self._access.write(decide)
+        return Operation(bool(version), partial(_why_not_booted, name, version))
 
     def restart(self, name: str) -> Operation:
         """Stop a service and start it again on the same node."""
@@ -627,6 +628,23 @@ def _unloadable(view: View, name: str) -> tuple[str, ...]:
         return ()
     reports = placement.sightings.fitness.values()
     return tuple(sorted({run for report in reports for run in report.exposure.unloadable_runs}))
+
+
+def _why_not_booted(name: str, version: int, view: View) -> str:
+    """Like `why_pending`, but a drained source counts too: it boots the guest if the target of its move cannot."""
+    changeable(view, name)
+    placement = view.placement(name)
+    eligibility = placement.eligibility
+    if placement.standing.runs and eligibility.is_only_drained(placement.standing.owner):
+        return ""
+    migration = view.migration(name)
+    goes_back = migration.is_under_way and eligibility.is_only_drained(migration.source) and not eligibility.pins
+    service = view.service(name)
+    has_failed_there = any(node.nodeid == migration.source and node.failures for node in service.nodes)
+    can_try = migration.source in placement.sightings.fitness and not has_failed_there
+    if goes_back and can_try and service.state == State.FAILED:
+        return f"waiting for the drained node {view.label(migration.source)} to take {name} back"
+    return why_pending(name, version, view)
 
 
 def _why_not_in_effect(name: str, version: int, until: float, view: View) -> str:
