@@ -252,6 +252,7 @@ def test_a_changed_cd_moves_live_and_is_saved(site, packages, name):
 @pytest.mark.parametrize(
     ("options", "command", "words"),
     [
+        ("", "device_add virtio-rng-pci", "boot it cold, because its devices have changed"),
         ("", "device_add virtio-rng-pci,id=rng", "boot it cold, because its devices have changed"),
         (
             "-device virtio-rng-pci,id=rng -usb -device usb-tablet,id=tablet",
