@@ -1,12 +1,17 @@
 """What the owner's runner announces about a running guest. QEMU is a model."""
 
 import os
+import threading
+from contextlib import nullcontext
 
 import pytest
+import trio
 from test_ha_qemu import RUN, Patched
 from test_ha_qemu_handover import SERVICE, foreseen, nodes, restart_without_state_directory, store  # noqa: F401
 
-from totemd.ha.runner.guests.qemu import mobility, transfer
+from totemd.ha.core.model.conditions import Condition
+from totemd.ha.runner.guests.qemu import attended, lookout, mobility, transfer, uses
+from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.record import replace
 
 pytestmark = pytest.mark.realtime
@@ -44,3 +49,39 @@ def test_accepting_a_cold_move_is_enough(site, monkeypatch):
     restart_without_state_directory(site)
     monkeypatch.setattr(transfer, "obstacle", lambda qemu: "it has a TPM")
     assert set(foreseen(site, monkeypatch, replace(SERVICE, acknowledged=("not-live:vm",)))) == {"not-live:vm"}
+
+
+def test_a_disk_that_hangs_holds_up_only_the_findings_about_other_guests(site, monkeypatch):
+    answers = threading.Event()
+    clash = Condition("shared-disk", "vm", "another guest has its disk")
+
+    def identified(opened):
+        answers.wait(30)
+        return ()
+
+    async def look():
+        with trio.fail_after(10):
+            await guest.examine(Provided(), afresh=False, is_started=True)
+        return {one.id for one in guest.conditions}
+
+    async def main():
+        assert await look() == {"paused:vm"}
+        site.qemu.state = "running"
+        assert await look() == set()
+        answers.set()
+        with trio.fail_after(10):
+            while await look() != {"shared-disk:vm"}:
+                await trio.sleep(0.05)
+
+    monkeypatch.setattr(attended, "_ANSWER_S", 0.5)
+    monkeypatch.setattr(uses, "identified", identified)
+    monkeypatch.setattr(lookout.Admission, "watch", lambda *_: (clash,))
+    guest = attended.AttendedGuest("vm")
+    guest.directory = site.directory
+    guest.lookout.service = ("vm", SERVICE)
+    guest._connected = lambda **_: nullcontext(site.qemu)
+    site.qemu.state = "guest-panicked"
+    try:
+        trio.run(main)
+    finally:
+        answers.set()

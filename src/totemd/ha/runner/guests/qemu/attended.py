@@ -112,6 +112,8 @@ class AttendedGuest:
         self.failed_start = ""
         """Why the service's start has failed beside a receiver, until `recall_failure` has dealt with that."""
         self.lookout = Lookout(name)
+        self._lookout_thread = trio.CapacityLimiter(1)
+        self._opened: tuple[uses.Use, ...] = ()
         self._circumstances: object = None
         self._expires_at = 0.0
         self._note: runs.Note | None = None
@@ -130,7 +132,8 @@ class AttendedGuest:
 
     @property
     def conditions(self) -> tuple[Condition, ...]:
-        return self._replacements + self.result.conditions + self._prospects + self._pending
+        clashes = self.lookout.findings if self._running else ()
+        return self._replacements + self.result.conditions + clashes + self._prospects + self._pending
 
     @property
     def has_receiver(self) -> bool:
@@ -271,6 +274,7 @@ class AttendedGuest:
         with suppress(OSError, MemoryError, OperatorError, TotemdClientError):
             if self.directory.exists():
                 self.result = await in_thread(self._watch, abandon_on_cancel=True, limiter=self._thread)
+                await self._watch_claims()
                 return
             self._running = None
             if self.has_receiver:
@@ -352,18 +356,25 @@ class AttendedGuest:
             started = guest.started
             conditions = (*self._diversion(guest.note), *self._pause(qemu, started))
             conditions += tuple(emulation.of_running(self.name, started.settings.command, has_kvm=guest.has_kvm))
-            self._running = guest
             # Without a saved state, any QEMU will do.
             version = qemu.version() if started.settings.state_directory else ()
-            opened = uses.opened(qemu)
+            self._opened = uses.opened(qemu)
+            self._running = guest
         # This may wait for the store, so a move must not wait for it.
-        conditions += self.lookout.watch(started, opened)
         with files_at(None, "guest", _ANSWER_S) as files:
             # The dry run reports a refusal.
             blueprint.try_to_publish(files, self.name, guest)
         if not version:
             return _Result(conditions)
         return _Result(conditions, version, blueprint.needs_record(self.name, guest), guest.settings.has_aliases)
+
+    async def _watch_claims(self) -> None:
+        """A file system that hangs must not hold up the other findings, a dry run, or taking a migration back."""
+        if self._running is None or self.is_unsettled:
+            return
+        watch = partial(self.lookout.watch, self._running.started, self._opened)
+        with trio.move_on_after(_ANSWER_S):
+            await in_thread(watch, abandon_on_cancel=True, limiter=self._lookout_thread)
 
     def _watch_files(self) -> tuple[Condition, ...]:
         if not self.directory.exists():

@@ -28,7 +28,8 @@ class Lookout:
         self._name = name
         self.service: tuple[str, Definition] | None = None
         """The name and the definition of the guest's service, once they are known."""
-        self._findings: tuple[Condition, ...] = ()
+        self.findings: tuple[Condition, ...] = ()
+        """Those of the last look that has ended."""
         self._circumstances: object = None
         self._seen: object = None
         self._identified: tuple[Use, ...] = ()
@@ -37,8 +38,8 @@ class Lookout:
         """Return the findings for a guest that does not run on this host."""
         return self._look(wanted, lambda admission: admission.forecast(wanted))
 
-    def watch(self, started: Started, opened: tuple[Use, ...]) -> tuple[Condition, ...]:
-        """Return the findings for a guest that runs here with these uses, and keep its claim true."""
+    def watch(self, started: Started, opened: tuple[Use, ...]) -> None:
+        """Renew `findings` for a guest that runs here with these uses, and keep its claim true."""
         seen = (started.run, opened)
 
         def look(admission: Admission) -> tuple[Condition, ...]:
@@ -48,7 +49,7 @@ class Lookout:
                 self._seen = seen
             return admission.watch(started.settings, self._identified)
 
-        return self._look(seen, look)
+        self._look(seen, look)
 
     def _look(self, subject: object, look: Callable[[Admission], tuple[Condition, ...]]) -> tuple[Condition, ...]:
         service = self.service
@@ -56,10 +57,10 @@ class Lookout:
             return ()
         with suppress(OSError, TotemdClientError), files_at(None, "guest", _ANSWER_S) as files:
             circumstances = (subject, service, claims.local_version(files), clock() // RECHECK_S)
-            if self._findings or circumstances != self._circumstances:
-                self._findings = look(Admission(files, self._name, *service))
+            if self.findings or circumstances != self._circumstances:
+                self.findings = look(Admission(files, self._name, *service))
                 self._circumstances = circumstances
-        return self._findings
+        return self.findings
 
 
 def preview(service: str, defined: Definition, units: Iterable[str]) -> tuple[Condition, ...]:
