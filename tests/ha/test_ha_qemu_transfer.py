@@ -15,7 +15,7 @@ import pytest
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import attachment, channel, diskless, transfer
 from totemd.ha.runner.guests.qemu.diskless import Layout, Slot
-from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.ha.runner.guests.qemu.process import Qemu, QemuError, Refusal
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 
@@ -198,6 +198,8 @@ class Scripted(Qemu):
 
     def ask(self, command, arguments=None, fds=()):
         self.asked[command] = arguments
+        if command == "closefd":
+            raise Refusal("no such descriptor")
         if command == "migrate-set-parameters":
             self.replies["query-migrate-parameters"] = arguments
         if command == "migrate" and self.ending:

@@ -448,12 +448,20 @@ def test_stop_and_restart_shut_the_guest_down(site):
         assert (following, site.was_shut_down(number), site.states()) == (number + 1, True, []), command
 
 
+FILL_STATES = "mount -t tmpfs -o size=128k full /srv/guests/states"
+
+
+def separate_states(site):
+    """Boot the guest with a StateDirectory that can be covered without hiding its disk. Return its node and boot."""
+    site.shell("hake", f"sed -i 's,^StateDirectory=.*,&/states,' {DEFINITION} && mkdir -p /srv/guests/states")
+    site.shell("hake", "totemctl service restart vm1")
+    return site.counts_on(*NAMES)
+
+
 def test_a_full_disk_turns_a_move_into_a_shutdown(site):
     site.redefine(SAVED)
-    site.shell("hake", f"sed -i 's,^StateDirectory=.*,&/states,' {DEFINITION} && mkdir /srv/guests/states")
-    site.shell("hake", "totemctl service restart vm1")
-    node, boot = site.counts_on(*NAMES)
-    site.shell(node, "mount -t tmpfs -o size=128k full /srv/guests/states && totemctl service move vm1")
+    node, boot = separate_states(site)
+    site.shell(node, f"{FILL_STATES} && totemctl service move vm1")
     assert (site.counts_on(*others(node))[1], site.was_shut_down(boot)) == (boot + 1, True)
     assert "No space left on device" in site.last_log(node)
     assert site.shell(node, "ls /srv/guests/states && umount /srv/guests/states") == ""
@@ -551,10 +559,11 @@ def test_a_block_job_holds_up_moves_and_is_cancelled_by_a_shutdown(site, method)
 
 @pytest.mark.parametrize("retry", ["move", "new runner"])
 def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site, retry):
-    node, boot = site.redefine(SAVED, MONITOR, settings="ShutdownTimeout=2")
+    site.redefine(SAVED, MONITOR, settings="ShutdownTimeout=2")
+    node, boot = separate_states(site)
     # This disables the power button in the chipset.
     site.monitor(node, "o /h 0x602 0")
-    with broken(site, node, "mount -t tmpfs full /srv/guests", "umount /srv/guests"):
+    with broken(site, node, FILL_STATES, "umount /srv/guests/states"):
         assert re.search("refused.*the save in", site.shell(node, f"! totemctl node drain {node}"))
     assert [name for name, _ in site.copies()] == [node]
     if retry == "move":
