@@ -1,6 +1,6 @@
 """Generate the manual's reference pages from the parsers and tables that the programs use: `make pages`.
 
-Commands, values, defaults and bounds come from the code. The descriptions of configuration keys and limits are kept
+Commands, values, defaults and bounds come from the code. The descriptions of configuration keys are kept
 here, where they cost a running daemon no memory. A test checks that every key has one.
 """
 
@@ -15,26 +15,20 @@ from pathlib import Path
 from typing import Final
 
 import manuals
-from totemd import limits
+from limits_page import limits_page
+from markdown_tables import table
 from totemd.admin import catalogue
 from totemd.cli.services.parsers import SERVICE_EXIT_HELP
 from totemd.client.metrics import decode_metrics
 from totemd.client.prometheus import FAMILIES, labels_of, name_of
 from totemd.config.directives import IGNORED_SECTIONS, SCHEMA
-from totemd.config.knet import DEFAULT_PORT
-from totemd.config.model import JOIN_PORT_DEFAULT, CmapType
-from totemd.config.quorum import PEER_EXPECTED_VOTES_MAX
+from totemd.config.model import CmapType
 from totemd.config.reload import KNET_PROTECTION
 from totemd.config.schema import Directive, Reload, Status
-from totemd.config.transport import link_port
-from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
-from totemd.diagnosis.doctor.network import PORT_DISTANCE
 from totemd.diagnosis.health.metrics import GAUGES
-from totemd.firewall.traffic import MIGRATION
 from totemd.node.reporting.metrics import METRICS, description
 from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, EXIT_HELP, FILES_EXIT_HELP
 from totemd.spellings import ALIASES, OLD_SPELLINGS
-from totemd.web.paths import PORT as PAGE_PORT
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
 
@@ -241,54 +235,6 @@ To change how quickly the cluster excludes a failed host, set `silence` in secti
 [the failure timeout](guarantees.md#the-failure-timeout).
 """
 
-LIMITS: Final[Sequence[tuple[str, str, str]]] = (
-    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for 2 to 32; tested with up to 32 daemons on one host"),
-    ("Votes of a node in a managed cluster", "VOTES_MAX", ""),
-    ("Removed nodes that a cluster remembers", "REMOVED_NODES_MAX", "beyond that the oldest is forgotten"),
-    ("Lifetime of a ticket", "TICKET_TTL_MAX_S", ""),
-    ("Clusters per witness", "WITNESS_CLUSTERS_MAX", ""),
-    ("Message size", "CPG_DATA_MAX", "libcpg fragments larger messages itself"),
-    ("Length of a process group name", "CPG_NAME_MAX", ""),
-    ("Group memberships per node", "CPG_PROCESSES_PER_NODE_MAX", ""),
-    ("Group memberships per cluster", "CPG_PROCESSES_MAX", ""),
-    (
-        "Clients of the native socket",
-        "CLIENTS_MAX",
-        "fewer if the daemon's open file limit is low; 16 more are reserved for processes with under 4 connections",
-    ),
-    ("Clients of corosync's libraries", "QB_CLIENTS_MAX", "each uses 3 MiB of shared memory"),
-    ("Subscriptions and groups per connection", "SUBSCRIPTIONS_MAX", ""),
-    (
-        "Remembered [change ids](http-api.md#repeating-a-change)",
-        "TASKS_KEPT_MAX",
-        "each is kept for an hour; its compressed result may take 128 KiB, and all results 2 MiB",
-    ),
-    ("API tokens", "API_TOKENS_MAX", "not counting revoked ones; an expired token is kept for at least a day"),
-    (
-        "Connections of read-only users",
-        "READERS_MAX",
-        f"in total, with {limits.READER_SUBSCRIPTIONS_MAX} subscriptions each",
-    ),
-    (
-        "Output buffered for one client",
-        "CLIENT_BACKLOG_BYTES_MAX",
-        f"applies after {limits.CLIENT_SILENCE_MAX_S:g} s without a read; a client that keeps reading is throttled",
-    ),
-    (
-        "Output buffered for all clients",
-        "CLIENTS_BACKLOG_BYTES_MAX",
-        (
-            f"or 1/{limits.CLIENTS_BACKLOG_MEMORY_DIVISOR} of the host's or cgroup's memory if that is less, "
-            "but at least the limit for one client; beyond that the client with the largest backlog is disconnected"
-        ),
-    ),
-    ("Cluster history per node", "HISTORY_BYTES_PER_NODE_MAX", "a few hundred events; the oldest are dropped first"),
-    ("Size of the entries that clients add to a node's member record", "CLIENT_ENTRIES_BYTES_MAX", ""),
-    ("Keys in the configuration map (cmap)", "CMAP_KEYS_MAX", ""),
-    ("Length of a cmap key", "CMAP_KEY_MAX", "characters"),
-    ("Size of a cmap value", "CMAP_VALUE_MAX", ""),
-    ("Total size of cmap keys and values", "CMAP_BYTES_MAX", ""),
-)
 """The limits that users can reach: description, name in `totemd.limits`, remark. The others are protocol bounds."""
 
 
@@ -307,14 +253,6 @@ def values(directive: Directive) -> str:
         return "`0`, `1`"
     numbers = "number" if directive.maximum > 2**31 else f"{directive.minimum} to {directive.maximum}"
     return f"{numbers}, or {directive.aliases_text}" if directive.aliases_text else numbers
-
-
-def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """Yield the lines of a Markdown table."""
-    yield f"| {' | '.join(head)} |"
-    yield "|" + "---|" * len(head)
-    for row in rows:
-        yield f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in row)} |"
 
 
 def configuration_page() -> str:
@@ -346,87 +284,6 @@ def takes_effect(directive: Directive) -> str:
     """Describe what a new value needs to take effect."""
     usual = TAKES_EFFECT[directive.reload]
     return f"{usual}; with knet reload" if place(directive) in KNET_PROTECTION and usual != "reload" else usual
-
-
-def limit_text(name: str) -> str:
-    """Format a limit with the unit that its name implies."""
-    value = getattr(limits, name)
-    if name.endswith("_S"):
-        return f"{value / 86400:g} days" if value >= 86400 else f"{value:g} s"
-    if "BYTES" in name or "SIZE" in name or name in ("CPG_DATA_MAX", "CPG_NAME_MAX", "CMAP_VALUE_MAX"):
-        for unit, size in (("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
-            if value % size == 0:
-                return f"{value // size} {unit}"
-        return f"{value:,} bytes".replace(",", " ")
-    return f"{value:,}".replace(",", " ")
-
-
-def limits_page() -> str:
-    """Return the text of docs/limits.md."""
-    ports = (
-        (f"UDP {DEFAULT_PORT}", f"the ring; `transport: udp` sends from {DEFAULT_PORT - 1}", "`mcastport`"),
-        (
-            f"UDP {link_port(DEFAULT_PORT, 1)}, {link_port(DEFAULT_PORT, 2)} ...",
-            (
-                "links 1, 2 ... of a managed cluster with [several networks](clusters.md#several-networks); "
-                f"`transport: udp` sends from {link_port(DEFAULT_PORT, 1) - 1}, {link_port(DEFAULT_PORT, 2) - 1} ..."
-            ),
-            "`mcastport`",
-        ),
-        (
-            f"UDP {DEFAULT_PORT + 1}, {DEFAULT_PORT + 2} ...",
-            "links 1, 2 ... with `transport: knet`",
-            "the link's `mcastport`",
-        ),
-        (
-            f"UDP and TCP {DEFAULT_PORT + UNUSED_PORT_OFFSET}",
-            "probes of an unresponsive host; nothing listens",
-            "`mcastport`",
-        ),
-        (f"TCP {JOIN_PORT_DEFAULT}", "joining nodes and witnesses; open while a ticket is valid", "`join_port`"),
-        (
-            f"TCP {limits.WITNESS_PORT_DEFAULT}",
-            "on a witness only: connections from the nodes",
-            "`witness serve --port`",
-        ),
-        (
-            f"UDP {DEFAULT_PORT + PORT_DISTANCE}",
-            "`totemctl doctor` while it runs; further links use the same offset from their ports",
-            "`doctor --port`",
-        ),
-        (
-            f"TCP {MIGRATION.first} to {MIGRATION.last}",
-            "[live migration](virtual-machines.md#network), also on a `--migration-network`; open during a move",
-            "",
-        ),
-        (f"TCP {PAGE_PORT}", "the [web UI](web.md); local connections only by default", "`web enable --port`"),
-    )
-    lines = ["# Ports and limits", "", "## Ports", ""]
-    lines += ["All ports except the last are used between the nodes, on their ring addresses.", ""]
-    lines += [*table(("port", "used for", "changed by"), ports), ""]
-    lines += [
-        "To open these ports in [firewalld, ufw or nftables](firewall.md#firewalld-ufw-and-other-rules), run",
-        "`totemctl doctor` as root on each host, and then the command that it prints. A command that is printed for",
-        "another host uses firewalld's default zone: add `--zone` if that host's interface is in a different zone.",
-        "",
-        "Local clients connect to `/run/totemd/totemd.sock`, and to `/run/totemd-files/files.sock` for the shared",
-        "files. corosync's libraries use their own sockets.",
-        "",
-        "## Limits",
-        "",
-        "[Shared files](files.md#limits) and [services](service-reference.md#limits) have their own limits.",
-        "",
-    ]
-    rows = [(what, limit_text(name), remark) for what, name, remark in LIMITS]
-    rows.append(
-        (
-            "Expected votes in a ring with corosync nodes",
-            str(PEER_EXPECTED_VOTES_MAX),
-            "more would need a quorum above 255, which overflows an 8-bit field in corosync",
-        )
-    )
-    lines += table(("limit", "maximum", "remark"), rows)
-    return "\n".join(lines) + "\n"
 
 
 METRICS_HEAD: Final = """\

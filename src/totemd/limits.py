@@ -140,7 +140,10 @@ APPLICATIONS_MAX: Final = 200
 """The same limit for the users in the section `applications`."""
 
 READER_SUBSCRIPTIONS_MAX: Final = 20
-"""Maximum subscriptions and joined groups of one connection of a reader or an application."""
+"""Maximum subscriptions and joined groups of one connection of a reader."""
+
+APPLICATION_SUBSCRIPTIONS_MAX: Final = 64
+"""The same for an application. All of them together cannot use up CPG_PROCESSES_PER_NODE_MAX."""
 
 CPG_DATA_MAX: Final = MESSAGE_SIZE_MAX - 1024
 """Maximum payload of a cpg message in bytes, as in libcpg. With all headers it stays below MESSAGE_SIZE_MAX."""

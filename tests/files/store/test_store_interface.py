@@ -450,8 +450,28 @@ def test_one_user_cannot_take_all_locks(files, as_user, monkeypatch):
     assert ask(files, "lock_acquire", name="alice/3", lease_ms=3600000)["token"]
 
 
-def test_one_user_cannot_take_all_watches(lonely, as_user, monkeypatch):
-    monkeypatch.setattr(interface, "USER_SUBSCRIPTIONS_MAX", 2)
+def test_a_client_can_watch_a_thousand_paths(lonely, as_user):
+    for number in range(1000):
+        ask(as_user, "files_watch", path=f"/tenants/{number}")
+    assert refused(as_user, "files_watch").code == "busy"
+
+
+def test_a_watch_through_deep_links_takes_little_of_the_index(lonely, files):
+    deep = "/d" * 40
+    files.change([{"do": "directory", "path": deep[:end]} for end in range(2, len(deep) + 1, 2)])
+    files.make_link("/short", deep[1:])
+    with files.watch("/short") as through_link, files.watch(deep) as direct:
+        for watcher in lonely.store.commit_followers[0].__self__.watchers.values():
+            assert sum(map(len, watcher.paths)) <= 32
+        files.put("/elsewhere", b"")
+        files.put("/d" * 35 + "/beside", b"")
+        version = files.put(f"{deep}/file", b"")
+        assert through_link.next_change(5).version == direct.next_change(5).version == version
+
+
+@pytest.mark.parametrize("limit", ["USER_SUBSCRIPTIONS_MAX", "USERS_SUBSCRIPTIONS_MAX"])
+def test_users_cannot_take_all_watches(lonely, as_user, monkeypatch, limit):
+    monkeypatch.setattr(interface, limit, 2)
     others = [connect(lonely), connect(lonely)]
     for client in others:
         ask(client, "files_watch")

@@ -10,7 +10,7 @@ from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.requests import REQUESTS
 from totemd.ipc.native.session import READERS_FRAMES_PER_TURN_MAX
-from totemd.limits import APPLICATIONS_MAX, READER_SUBSCRIPTIONS_MAX
+from totemd.limits import APPLICATION_SUBSCRIPTIONS_MAX, APPLICATIONS_MAX
 from totemd.managed.adoption import GROUP as ADOPTION
 from totemd.node.dismissal import PACEMAKER_GROUP
 from totemd.node.node import SBD_GROUP
@@ -79,7 +79,7 @@ def test_applications_cannot_take_all_connections(world):
 
 def test_a_connection_joins_few_groups(world):
     client = world.client(APPLICATION)
-    for number in range(READER_SUBSCRIPTIONS_MAX):
+    for number in range(APPLICATION_SUBSCRIPTIONS_MAX):
         client.ok("cpg_join", group=b"app/%d" % number)
     assert client.refused("cpg_join", group=b"app/more")[0] == "no_resources"
 

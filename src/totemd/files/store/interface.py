@@ -81,11 +81,14 @@ from totemd.services.api_roles import request_denial
 from totemd.services.history.event import EventKind
 from totemd.wire.epochs import REQUESTED_MAX
 
-SUBSCRIPTIONS_MAX: Final = 20
+SUBSCRIPTIONS_MAX: Final = 1000
 """Maximum number of subscriptions to file change events that one client may have."""
 
-USER_SUBSCRIPTIONS_MAX: Final = 200
+USER_SUBSCRIPTIONS_MAX: Final = 2000
 """Maximum number of subscriptions to file change events for all clients of one non-root user together."""
+
+USERS_SUBSCRIPTIONS_MAX: Final = 10_000
+"""The same for all non-root users together."""
 
 READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
 """What the hello tells clients about the file requests that not all releases have."""
@@ -495,10 +498,14 @@ class Interface(LockRequests, PastRequests, WebRequests):
                 "busy",
                 f"cannot watch the path: this client has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions",
             )
-        watchers = self._recent.watchers.values()
-        if not self._caller.is_root and (
-            sum(one.caller.user == self._caller.user for one in watchers) >= USER_SUBSCRIPTIONS_MAX
-        ):
+        by_user = self._recent.unprivileged_watchers
+        if not self._caller.is_root and by_user.total() >= USERS_SUBSCRIPTIONS_MAX:
+            raise FileError(
+                "busy",
+                f"cannot watch the path: the users of this node have too many subscriptions: "
+                f"the limit is {USERS_SUBSCRIPTIONS_MAX}",
+            )
+        if not self._caller.is_root and by_user[self._caller.user] >= USER_SUBSCRIPTIONS_MAX:
             raise FileError(
                 "busy",
                 f"cannot watch the path: user {self._caller.user} has too many subscriptions: "

@@ -52,8 +52,8 @@ DESCRIPTORS_WANTED: Final = 4096
 DESCRIPTORS_RESERVED: Final = 64
 """The descriptors that clients may not use up, because the replica's files need them."""
 
-USER_CONNECTIONS_MAX: Final = 100
-"""Maximum number of connections per unprivileged user."""
+USER_CONNECTIONS_MAX: Final = 300
+"""Maximum number of connections per unprivileged user. Each worker of a blocking server takes three or more."""
 
 REQUESTS_MAX: Final = 64
 """Maximum number of unanswered requests per client. Further requests wait.

@@ -1,8 +1,9 @@
 """Sends file change events to the clients that watch a path. Each client sees only what its permissions allow."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from posixpath import normpath
+from posixpath import commonprefix, normpath
 from typing import Final
 
 from totemd.files.core.entry import DEPTH_MAX, LINK
@@ -25,6 +26,9 @@ NOTIFICATIONS_MAX: Final = 50_000
 
 LINKS_MAX: Final = 40
 """Maximum number of symbolic links in a watched path, as in Linux."""
+
+INDEXED_NAMES_MAX: Final = 32
+"""The most names that one watch takes in the index. A chain of symbolic links could otherwise cost megabytes."""
 
 Names = tuple[str, ...]
 
@@ -57,7 +61,7 @@ class Watcher:
         self._path = path
         self._target: Names | None = None
         """Where the watched path leads, if it has symbolic links."""
-        self.paths = {path}
+        self.paths = _bounded({path})
         """Only a change above, at or below one of these paths concerns this watcher."""
         self._outbox = outbox
         self._subscription = subscription
@@ -96,8 +100,10 @@ class Watcher:
 
     def follow_links(self, tree: TreeQueries) -> bool:
         """Resolve the symbolic links in the watched path again. Return whether it now leads elsewhere."""
-        self.paths = {self._path}
-        before, self._target = self._target, _resolve(self.caller, tree, self._path, self.paths)
+        before = self._target
+        visited = {self._path}
+        self._target = _resolve(self.caller, tree, self._path, visited)
+        self.paths = _bounded(visited)
         return self._target != before
 
     def _is_near(self, place: EventPath, target: Names) -> bool:
@@ -140,6 +146,13 @@ class Watcher:
         self._release(ends_transaction=False)
         self._held = event_map(version, what, path, to)
         self._held_bytes = sum(map(len, path)) + sum(map(len, to or ()))
+
+
+def _bounded(paths: set[Names]) -> set[Names]:
+    """Return `paths`, or a directory above them all if they have too many names. The watcher filters the surplus."""
+    if sum(map(len, paths)) <= INDEXED_NAMES_MAX:
+        return paths
+    return {tuple(commonprefix(list(paths))[:INDEXED_NAMES_MAX])}
 
 
 def _resolve(caller: Caller, tree: TreeQueries, path: Names, visited: set[Names]) -> Names | None:
@@ -189,17 +202,23 @@ class RecentEvents:
         self._state = store.state
         self._view = store.view
         self.watchers: dict[Subscription, Watcher] = {}
+        self.unprivileged_watchers: Counter[str] = Counter()
+        """The number of watchers of each user other than root."""
         self._index: PathIndex[Watcher] = PathIndex()
         store.commit_followers.append(self._follow)
 
     def add(self, subscription: Subscription, watcher: Watcher) -> None:
         """Begin to notify a watcher."""
         self.watchers[subscription] = watcher
+        if not watcher.caller.is_root:
+            self.unprivileged_watchers[watcher.caller.user] += 1
         self._reindex(watcher, set(), watcher.paths)
 
     def remove(self, subscription: Subscription) -> None:
         """Undo `add`."""
         watcher = self.watchers.pop(subscription)
+        if not watcher.caller.is_root:
+            self.unprivileged_watchers -= Counter([watcher.caller.user])
         self._reindex(watcher, watcher.paths, set())
 
     def _reindex(self, watcher: Watcher, before: set[Names], after: set[Names]) -> None:

@@ -13,8 +13,10 @@ from totemd.ipc.native.backlog import Account, Backlog
 from totemd.ipc.native.frames import Frame, encode_frame
 from totemd.ipc.native.outbox import Outbox
 from totemd.ipc.native.ports import Credentials
-from totemd.limits import READER_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX
+from totemd.limits import APPLICATION_SUBSCRIPTIONS_MAX, READER_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX
 from totemd.services.base import Listener
+
+_SUBSCRIPTIONS_BY_LEVEL: Final = {Level.FULL: SUBSCRIPTIONS_MAX, Level.APPLICATION: APPLICATION_SUBSCRIPTIONS_MAX}
 
 LATER_MAX: Final = 16
 """The maximum number of long-running requests (such as reload or shutdown) that one client may have in progress."""
@@ -167,7 +169,7 @@ class Client:
             raise BadRequest("a subscription request needs an id other than 0")
         if ident in self.subscriptions:
             raise ServiceError(Code.EXIST, f"request id {ident} is already in use by a subscription; use another id")
-        limit = SUBSCRIPTIONS_MAX if self.level is Level.FULL else READER_SUBSCRIPTIONS_MAX
+        limit = _SUBSCRIPTIONS_BY_LEVEL.get(self.level, READER_SUBSCRIPTIONS_MAX)
         if len(self.subscriptions) >= limit:
             raise ServiceError(
                 Code.NO_RESOURCES, f"too many groups and subscriptions on this connection: the limit is {limit}"
