@@ -38,6 +38,7 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
     "services": (
         "services",
         "service_files",
+        "guests",
         "disasters.lost_disk",
     ),
 }

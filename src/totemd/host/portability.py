@@ -29,6 +29,7 @@ _FS_IOC_SETFLAGS: Final = IOCTL_WRITE | 0x6602 | struct.calcsize("l") << 16
 _FS_IMMUTABLE_FL: Final = 0x10
 CLOCK_BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", 7)
 CLOCK_MONOTONIC_RAW: Final[int] = getattr(time, "CLOCK_MONOTONIC_RAW", 4)
+F_OFD_GETLK: Final[int] = getattr(fcntl, "F_OFD_GETLK", 36)
 MADV_HUGEPAGE: Final[int] = getattr(mmap, "MADV_HUGEPAGE", 14)
 RUSAGE_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", 1)
 RWF_DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 2)

@@ -168,7 +168,9 @@ def test_the_target_of_a_migration_is_the_heir_while_it_could_claim():
         files.record("a", migration=Migration(2, 3))
         files.report("a", 3, *[BAR] * is_barred, has_receiver=has_receiver)
         files.snapshot.policy = Policy(drained=(3,) * is_drained)
-        is_heir = owner == 2 and started and not is_barred and (has_receiver or not is_drained)
+        # Once the source has let go, only memory that waits on the target makes that the heir.
+        would_claim = (has_receiver or not is_drained) if owner == 2 else (has_receiver and not is_drained)
+        is_heir = started and not is_barred and would_claim
         assert files.placements()["a"].heir == (3 if is_heir else 0)
 
 

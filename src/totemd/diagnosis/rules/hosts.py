@@ -369,7 +369,7 @@ RULES: Final = {
     ),
     "services.replaced_image": Rule(
         "service {service} may lose data on {nodes}: {text}",
-        "do not stop or restart it until you have that file, or can do without it; `{command}` shows the details",
+        "keep it running until you have that file, or can do without it; `{command}` shows the details",
         "totemctl service status {service}",
     ),
     "services.condition": Rule(

@@ -1,6 +1,5 @@
 """What a unit that gives no hint of a payload may start on this host (OWN-42)."""
 
-import os
 import stat
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from totemd.ha.runner.supervisors.claims import Claim, Supervisor, claims_of
 from totemd.ha.runner.supervisors.listing import covered
 from totemd.ha.runner.supervisors.state_files import names_in
 from totemd.ha.runner.supervisors.survey import names_of, parse_all
+from totemd.host.portability import require_attribute
 
 SOCKETS: Final = (
     Path("/run/docker.sock"),
@@ -49,8 +49,8 @@ def _may_connect(account: Account, path: Path) -> bool:
         return True
     # An access list may admit anybody.
     with suppress(OSError):
-        if "system.posix_acl_access" in os.listxattr(path):
-            return True
+        require_attribute(str(path), "system.posix_acl_access")
+        return True
     groups = []
     with suppress(OperatorError):
         # A dynamic user does not exist before its start.

@@ -18,6 +18,7 @@ from totemd.errors import OperatorError
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.runner.guests.qemu import uses
 from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.host.portability import F_OFD_GETLK
 from totemd.ownership.rules import OwnerRecord
 
 _WRITE_BYTES: Final = (101, 201)
@@ -67,7 +68,7 @@ def _describe(path: str) -> str:
 
 
 def _is_locked(descriptor: int, offset: int) -> bool:
-    answer = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0))
+    answer = fcntl.fcntl(descriptor, F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0))
     return bool(_FLOCK.unpack(answer)[0] != fcntl.F_UNLCK)
 
 
