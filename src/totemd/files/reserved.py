@@ -1,7 +1,7 @@
-"""The subtrees of the shared files that totemd itself uses, and who may change them.
+"""The subtrees of the shared files that totemd itself uses, who may change them, and the room that they have.
 
-The store that admits a change applies these rules, on top of the permissions. The replicas do not, so replicas of
-different releases cannot diverge.
+The store that admits a change applies RESERVED, on top of the permissions. The replicas do not, so replicas of
+different releases cannot diverge. They do apply ROOMS: a change there needs a new flag (core/space.py).
 """
 
 from enum import Enum, auto
@@ -21,6 +21,7 @@ APPROVALS: Final = f"{GUESTS}/.approved"
 """The digests of root's files in AGENTS and FENCE_SECRETS. Stores of 0.3.0 keep tokens out of GUESTS, but not those."""
 ERASURES: Final = "/totemd-erasures"
 FIREWALL: Final = "/totemd-firewall"
+QUOTAS: Final = "/totemd-quotas"
 WEB: Final = "/totemd-web"
 WEB_KEY: Final = "/private/totemd-web-authority.pem"
 WEB_FEATURE: Final = "web_certificates"
@@ -68,6 +69,39 @@ RESERVED: Final = (
     Subtree(WEB, Writers.LOCAL, "totemctl web enable"),
     Subtree(WEB_KEY, Writers.LOCAL, "totemctl web enable"),
 )
+
+
+@record
+class Room:
+    """The space that the cluster's own records at and below `path` can take even if the shared files are full."""
+
+    path: str
+    bytes: int
+    entries: int
+
+
+_MIB: Final = 1024 * 1024
+
+ROOMS: Final = (
+    Room(SERVICES, 16 * _MIB, 4096),
+    Room(f"{SERVICES}/policy", _MIB, 1),
+    Room(f"{SERVICES}/definitions", 96 * _MIB, 2048),
+    Room(OWNERS, 32 * _MIB, 2048),
+    Room(NODES, 64 * _MIB, 4096),
+    Room(f"{NODES}/logs", 16 * _MIB, 4096),
+    Room(FENCE_DEVICES, 4 * _MIB, 256),
+    Room(FENCE_SECRETS, 4 * _MIB, 256),
+    Room(GUESTS, 136 * _MIB, 8192),
+    Room(AGENTS, 64 * _MIB, 4096),
+    Room(ERASURES, _MIB, 256),
+    Room(FIREWALL, 8 * _MIB, 256),
+    Room(WEB, 4 * _MIB, 4096),
+    Room(WEB_KEY, _MIB, 1),
+    Room(QUOTAS, _MIB, 1),
+)
+"""A room directly inside another follows it, and does not count for it. tests/files/core/test_files_space.py has the
+arithmetic.
+"""
 
 
 def is_closed_to_tokens(path: str, *, or_below: bool = False) -> bool:

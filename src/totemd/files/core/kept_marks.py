@@ -21,10 +21,13 @@ KEEPS_GROUPS: Final = "\0keeps groups"
 
 
 def with_flag(change: Change, flag: str) -> Change:
-    """Return the change with a flag before its author. In a full list of groups, an earlier flag survives."""
+    """Return the change with a flag before its author. In a full list of groups, earlier flags survive."""
     groups = list(change.caller.groups)
     if len(groups) == GROUPS_MAX:
-        del groups[-3]
+        dropped = -3
+        while groups[dropped].startswith("\0"):
+            dropped -= 1
+        del groups[dropped]
     groups.insert(max(1, len(groups) - 1), flag)
     return Change(change.steps, Caller(change.caller.user, tuple(groups)))
 

@@ -83,6 +83,7 @@ from totemd.files.core.round import (
     explain,
 )
 from totemd.files.core.round_starts import JoinWave, PromiseRelay, RingDelay
+from totemd.files.core.space import under_rules_of
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import MakeDirectory
@@ -1086,6 +1087,7 @@ class Replica:
             encoded = self._portions.complete(sender, sent)
             operation = self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded)
             encoded, operation = as_delivered(encoded, operation)
+            encoded, operation = under_rules_of(self.release, encoded, operation)
             found.append(
                 DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation)
             )

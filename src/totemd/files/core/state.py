@@ -28,7 +28,9 @@ from totemd.files.core.operations import (
     SetLimits,
     Withdraw,
 )
+from totemd.files.core.quotas import Quotas
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX, ROOT_CALLER, Caller, allowed
+from totemd.files.core.space import HEEDS_ROOMS, SpaceCheck
 from totemd.files.core.steps import (
     CheckLock,
     CheckVersion,
@@ -178,6 +180,7 @@ class State:
         self.tree = Tree()
         self.locks = Locks()
         self.leased = LeasedFiles()
+        self.quotas = Quotas()
         self._bindings: dict[int, int] = {}
         """The leases that the current operation gives to files, by ident."""
         self.copies: dict[bytes, VotingReplica] = {}
@@ -230,9 +233,7 @@ class State:
         token = 0
         try:
             if isinstance(operation, Change):
-                self.tree.entry_budget = inf if operation.caller.is_root else RECURSIVE_ENTRIES_MAX
-                for version, step in enumerate(steps, before + 1):
-                    self._apply_step(allowed(operation.caller, self.tree, step), operation.caller, version, time_ns)
+                self._apply_change(operation, before + 1, time_ns)
             elif isinstance(operation, (Release, Expire)):
                 self._end_lock(operation, time_ns)
             else:
@@ -253,6 +254,21 @@ class State:
         common = isinstance(operation, (AddReplica, RemoveReplica, SetLimits))
         author = operation.caller.author if isinstance(operation, Change) else ""
         return outcome, self._collect_changes(life, number, outcome, common=common, author=author)
+
+    def _apply_change(self, change: Change, first_version: int, time_ns: int) -> None:
+        tree, caller = self.tree, change.caller
+        tree.entry_budget = inf if caller.is_root else RECURSIVE_ENTRIES_MAX
+        space = None
+        if HEEDS_ROOMS in caller.groups:
+            space = SpaceCheck(tree, self.quotas.of(tree), change)
+        tree.checks_limits = space is None
+        for version, step in enumerate(change.steps, first_version):
+            step = allowed(caller, tree, step)
+            if space is not None:
+                space.expect(step)
+            self._apply_step(step, caller, version, time_ns)
+        if space is not None:
+            space.finish()
 
     def _apply_step(self, step: Step, caller: Caller, version: int, time_ns: int) -> None:
         tree = self.tree

@@ -26,6 +26,7 @@ from totemd.files.core.entry import (
     split,
 )
 from totemd.files.core.errors import FileError
+from totemd.files.core.totals import Totals
 from totemd.files.core.writes.removal import Listing, Removal
 from totemd.record import record
 
@@ -195,6 +196,9 @@ class Tree(TreeQueries):
 
         The limit keeps one user's huge operation from blocking all replicas. It is infinite for root.
         """
+        self.checks_limits = True
+        """Whether each step is held to the total size and the number of entries. If not, the caller checks them."""
+        self.totals = Totals()
         self.slice_entries = SLICE_ENTRIES
         self._links = 0
         self._cached_digests: dict[int, int] = {}
@@ -267,6 +271,8 @@ class Tree(TreeQueries):
                 listing = self._children[entry.parent] = Listing()
             listing.entries[entry.name] = entry
             listing.account(entry, digest, 1)
+            if self.totals.known:
+                self.totals.account(self, entry, 1)
 
     def _delete(self, ident: int) -> None:
         """Remove the entry whose permanent id is `ident`, if there is one."""
@@ -287,6 +293,8 @@ class Tree(TreeQueries):
         if siblings is not None and named is not None and named.ident == ident:
             del siblings.entries[before.name]
             siblings.account(before, digest, -1)
+            if self.totals.known:
+                self.totals.account(self, before, -1)
             if not siblings.entries:
                 del self._children[before.parent]
 
@@ -300,6 +308,7 @@ class Tree(TreeQueries):
             now = self.get(ident)
             if now is not before:
                 changed[ident] = now
+        self._forget_totals(self.touched)
         if self._unswept:
             # However busy the store is, it frees entries as fast as it creates them.
             self.sweep(len(changed))
@@ -307,6 +316,10 @@ class Tree(TreeQueries):
         assert self.count > 0
         assert self.bytes >= 0
         return changed
+
+    def _forget_totals(self, idents: Iterable[int]) -> None:
+        if self.totals.known:
+            self.totals.forget([ident for ident in idents if self.get(ident) is None])
 
     def previous(self, part: dict[int, Entry | None] | None = None) -> tuple[tuple[int, Entry | None], ...]:
         """Return (id, old entry) for each entry that the current transaction has changed.
@@ -360,6 +373,7 @@ class Tree(TreeQueries):
         for entry in before.values():
             if entry is not None:
                 self._put(entry)
+        self._forget_totals(before)
         self.touched.clear()
 
     # Large removals
@@ -390,11 +404,17 @@ class Tree(TreeQueries):
                 self._delete(entry.ident)
             return
         self._delete(top.ident)
+        if self.totals.known:
+            self.totals.forget(self._directories_in(directories))
         removal = self._removal = self._removal or Removal()
         self._unlinked.update(directories)
         for directory in directories:
             listing = removal.listings[directory] = self._children.pop(directory)
             self._account(listing, -1)
+
+    def _directories_in(self, directories: list[int]) -> list[int]:
+        """Return these non-empty directories together with their subdirectories, which may be empty."""
+        return directories + [one.ident for ident in directories for one in self._children[ident].subdirectories()]
 
     def take_removal(self) -> Removal | None:
         """Return what the transaction has unlinked, which `previous`, `replaced` and `settle` leave out.
@@ -490,6 +510,7 @@ class Tree(TreeQueries):
         self.buckets, self.digests, self._children = other.buckets, other.digests, other._children
         self.digest, self.count, self.bytes = other.digest, other.count, other.bytes
         self._links, self._cached_digests = other._links, other._cached_digests
+        self.totals.known.clear()
 
     def replacing(self, buckets: Mapping[int, Iterable[Entry]]) -> Iterator[None]:
         """Give these buckets the entries from disk or from another replica. Yield after each visit of an entry.
@@ -499,6 +520,7 @@ class Tree(TreeQueries):
         gone: list[int] = []
         new: list[Entry] = []
         was_corrupt = False
+        self.totals.known.clear()
         for bucket, entries in buckets.items():
             own, kept_digest = self.buckets[bucket].copy(), 0
             for entry in entries:
@@ -579,6 +601,7 @@ class Tree(TreeQueries):
                 listing.bytes += growth
                 self.bytes += growth
         existing.update(repaired)
+        self.totals.known.clear()
         return len(repaired)
 
     # Changes. Each raises FileError if it is rejected; the caller must then call `undo`.
@@ -806,6 +829,8 @@ class Tree(TreeQueries):
         return names[:1] == (PRIVATE,)
 
     def _check_limits(self, more_bytes: int, more_entries: int) -> None:
+        if not self.checks_limits:
+            return
         if more_entries > 0 and self.count + more_entries > self.limits.entries:
             raise FileError(
                 "full",

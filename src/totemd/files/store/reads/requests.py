@@ -52,7 +52,8 @@ class ReadRequests(Handler):
         found = self._entry_map(entry, self._path(entry))
         if replica is not None and not replica.reason:
             tree = self._store.state.tree
-            return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": tree.limits.total_bytes - tree.bytes}
+            free_bytes = max(0, tree.limits.total_bytes - tree.bytes)
+            return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": free_bytes}
         return found
 
     def get(self, given: Arguments, ident: int) -> Answer:

@@ -1,0 +1,71 @@
+"""The quotas of directories ([FIL-45]).
+
+They are the lines of an ordinary file, so earlier releases can replicate them, and backups have them.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final, TypeAlias
+
+from totemd.files.core.entry import FILE, ROOT, split
+from totemd.files.core.errors import FileError
+from totemd.files.core.totals import Amount, is_root_only
+from totemd.files.core.tree import TreeQueries
+from totemd.files.reserved import QUOTAS, ROOMS
+
+Names: TypeAlias = tuple[str, ...]
+
+QUOTAS_MAX: Final = 1000
+
+_LINE: Final = re.compile(rb"([0-9]{1,19}) ([0-9]{1,19}) (/.*)")
+_OWN_TOPS: Final = frozenset(split(room.path) for room in ROOMS)
+
+
+def obstacle(names: Names) -> str:
+    """Return why this directory cannot have a quota, or ""."""
+    if any(top[: len(names)] == names[: len(top)] for top in _OWN_TOPS):
+        return "it holds the cluster's own records, which no quota may limit"
+    if any("\n" in name for name in names):
+        return "its name has a line break"
+    return ""
+
+
+def parse(data: bytes) -> dict[Names, Amount]:
+    """Return the quotas in the file's content, in which 0 means no limit. Ignore invalid lines."""
+    quotas: dict[Names, Amount] = {}
+    for line in data.split(b"\n", QUOTAS_MAX)[:QUOTAS_MAX]:
+        fields = _LINE.fullmatch(line)
+        if fields is None:
+            continue
+        try:
+            names = split(fields[3].decode())
+        except (UnicodeDecodeError, FileError):
+            continue
+        if not obstacle(names):
+            quotas[names] = Amount(int(fields[1]), int(fields[2]))
+    return quotas
+
+
+def content_of(quotas: Mapping[Names, Amount]) -> bytes:
+    """Return the content of the file for these quotas."""
+    lines = [f"{quota.bytes} {quota.entries} /{'/'.join(names)}\n" for names, quota in sorted(quotas.items())]
+    return "".join(lines).encode()
+
+
+class Quotas:
+    """The quotas in a tree. The file is parsed only when it has changed."""
+
+    def __init__(self) -> None:
+        self._data = b""
+        self._quotas: dict[Names, Amount] = {}
+
+    def of(self, tree: TreeQueries) -> Mapping[Names, Amount]:
+        """Return the quotas by directory. A file that another user than root can write has none."""
+        entry = tree.names_in(ROOT).get(QUOTAS[1:])
+        data = b""
+        if entry is not None and entry.kind == FILE and is_root_only(entry):
+            data = entry.data
+        if data != self._data:
+            self._quotas = parse(data)
+        self._data = data
+        return self._quotas
