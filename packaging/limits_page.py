@@ -135,7 +135,19 @@ CLUSTER: Final[Rows] = (
     (
         "Output buffered for one client",
         size(limits.CLIENT_BACKLOG_BYTES_MAX),
-        f"applies after {limits.CLIENT_SILENCE_MAX_S:g} s without a read; a client that keeps reading is throttled",
+        (
+            "beyond that it is disconnected at once, wherever the sender is. "
+            "It learns that it has lost its connection, and [health](health.md#slow_clients) names it"
+        ),
+    ),
+    (
+        "Output buffered for one client of corosync's libraries, or for the store",
+        size(limits.CLIENTS_BACKLOG_BYTES_MAX),
+        (
+            f"corosync has no limit, so only the next one holds. Above {size(limits.CLIENT_BACKLOG_BYTES_MAX)}, "
+            f"the client must read something every {limits.CLIENT_SILENCE_MAX_S:g} s. "
+            f"Above {size(limits.QB_UNREAD_BYTES)}, a libcpg client sends no faster than it reads"
+        ),
     ),
     (
         "Output buffered for all clients",

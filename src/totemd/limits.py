@@ -98,15 +98,15 @@ FILES_BUFFER_BYTES: Final = MESSAGE_SIZE_MAX // 2
 """The buffer size requested for the replicated file system's sockets, in bytes."""
 
 CLIENT_BACKLOG_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Maximum number of bytes queued for a client that has stopped reading. Beyond that, it is disconnected and told
-why.
+"""Maximum number of bytes queued for one client. Beyond that, it is disconnected.
+
+The store and the clients of corosync's libraries may have more for as long as they keep reading.
 """
 
 # Far longer than any pause of a working client.
 CLIENT_SILENCE_MAX_S: Final = 30.0
-"""Seconds for which a client with too much queued output may read nothing before the daemon disconnects it."""
+"""Seconds for which such a client with too much queued output may read nothing before the daemon disconnects it."""
 
-# A last resort: clients that merely send faster than they read are throttled long before.
 CLIENTS_BACKLOG_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Maximum bytes queued for all clients together. Beyond that, the daemon disconnects clients of the user with the
 most queued output.

@@ -1,4 +1,4 @@
-"""Measurements for the health checks: latency and loss of links, slow operations, and the store's clients."""
+"""Measurements for the health checks: latency and loss of links, slow operations, and heavy clients."""
 
 from collections.abc import Iterable
 from math import inf
@@ -111,6 +111,43 @@ class Flood:
     pid: int
     program: str
     waiting_bytes: int
+
+
+@record
+class SlowClient:
+    """A client of a daemon that keeps being behind with reading, or was recently disconnected for that."""
+
+    name: str
+    """The name that the client gave when it connected or, with corosync's libraries, its process name."""
+    pid: int
+    uid: int
+    backlog_bytes: int
+    is_cut_off: bool = False
+
+
+@record
+class RewrittenFile:
+    """A shared file that keeps being rewritten at a high rate."""
+
+    path: str
+    is_hidden: bool
+    """Whether some users may not see the file's name. `path` is then a directory above it."""
+    owner: str
+    author: str
+    """Who wrote it last and on which node, as in the file's history."""
+    bytes_per_s: int
+
+
+@record
+class LockUser:
+    """A user near the limit on locks and leases. `held_here` of those are held through the reporting node."""
+
+    user: str
+    held: int
+    limit: int
+    held_here: int
+    programs: str
+    """Some of the user's processes that are connected to that node's store."""
 
 
 @record

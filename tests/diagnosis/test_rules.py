@@ -30,6 +30,7 @@ OPENINGS = """
 
 WORDS = {"way_out": "cluster recover", "removal": "remove 2", "options": "", "adopt": "", "advice": "check it"}
 WORDS["where"] = "on this host"
+WORDS["path"] = "/app"
 
 
 class Sample(int):

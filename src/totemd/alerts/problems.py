@@ -98,7 +98,7 @@ def problems(
     """Convert failed health checks to problems to alert on, ignoring nodes that have announced a pause."""
     me, absent, found = status.nodeid, absent_nodes(status, nodes), list[Problem]()
     for result in (each for each in concerns(results) if each.failed):
-        if result.check == "witness" and result.nodes and me not in result.nodes:
+        if result.check in ("slow_clients", "witness") and result.nodes and me not in result.nodes:
             # That node raises the alert itself.
             continue
         what = replace(result, nodes=(me,)) if result.check in _LOCAL_CHECKS else result

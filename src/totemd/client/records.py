@@ -11,6 +11,7 @@ from typing import Annotated, Any, TypeAlias, TypeVar
 from totemd.client._decoding import REQUIRED, IfEmpty, decode, decode_list, expect_map
 from totemd.ids import NO_RING, NodeId, RingId
 from totemd.measures import ConnectionUsage as ConnectionUsage
+from totemd.measures import SlowClient as SlowClient
 from totemd.naming import Mentions
 from totemd.record import record, replace
 from totemd.releases import ClusterVersion as ClusterVersion
@@ -482,6 +483,8 @@ class HostFacts:
     """The time until the next API token expires, among those that were created for 30 days or more."""
     short_of_cpu: bool | None = None
     """Whether a lack of CPU time has delayed the daemon in the last 90 s. Older daemons report None."""
+    slow_clients: tuple[SlowClient, ...] | None = None
+    """The clients that read too slowly. Older daemons report None."""
 
 
 @record

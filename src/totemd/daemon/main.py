@@ -756,6 +756,7 @@ class Daemon:
             facts["short_of_cpu"] = self._node.cpu_monitor.was_delayed(trio.current_time())
             facts["witness"] = None if self._node.witness is None else self._node.witness.status()
             facts["connections"] = asdict(self._clients.holders.usage())
+            facts["slow_clients"] = [asdict(each) for each in self._node.api.backlog.slow_clients()]
             if (reporter := self._node.reporter) is not None:
                 facts["conditions"] = conditions(self._node, reporter)
             self._node.host_inspected(facts, trio.current_time())

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from totemd.ipc.native import backlog
 from totemd.ipc.native.backlog import Account, Backlog
-from totemd.limits import CLIENT_SILENCE_MAX_S, CMAP_VALUE_MAX
+from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CMAP_VALUE_MAX
 from worlds.ipc_world import World
 
 ONE, ALL = 1000, 2500
@@ -30,7 +30,6 @@ steps = st.lists(st.tuples(st.integers(0, 5), st.integers(-700, 700)), max_size=
 def test_the_client_with_the_largest_backlog_is_disconnected(steps: list[tuple[int, int]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", ONE)
-        patch.setattr(backlog, "CLIENT_SILENCE_MAX_S", -1.0)
         patch.setattr(backlog, "CLIENTS_BACKLOG_BYTES_MAX", ALL)
         together = Backlog(Clock())
         cut: dict[int, str] = {}
@@ -107,11 +106,12 @@ def test_the_user_with_the_largest_backlog_is_disconnected(monkeypatch: pytest.M
     assert set(cut) == {2}
 
 
-def test_an_active_reader_may_have_a_large_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_active_reader_that_is_exempt_may_have_a_large_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", ONE)
     clock, cut = Clock(), dict[str, str]()
     together = Backlog(clock)
     reader, deaf = (Account(together, 0, partial(cut.__setitem__, name)) for name in ("reader", "deaf"))
+    reader.may_exceed = deaf.may_exceed = True
     for _ in range(100):
         clock.now += CLIENT_SILENCE_MAX_S / 10
         for account in (reader, deaf):
@@ -127,8 +127,53 @@ def test_a_recent_reader_is_disconnected_last(monkeypatch: pytest.MonkeyPatch) -
     clock, cut = Clock(), dict[str, str]()
     together = Backlog(clock)
     reader, deaf = (Account(together, 0, partial(cut.__setitem__, name)) for name in ("reader", "deaf"))
+    reader.may_exceed = deaf.may_exceed = True
     deaf.add(2 * ONE)
     clock.now += 2.0
     reader.add(9 * ONE)
     together.enforce()
     assert list(cut) == ["deaf"]
+
+
+@pytest.mark.parametrize(("group", "is_cut_off"), [(b"app", True), (b"totemd.files", False)])
+def test_only_the_store_may_exceed_the_limit_by_reading_a_little(group: bytes, is_cut_off: bool) -> None:
+    world = World()
+    world.form(1)
+    client = world.client()
+    client.ok("cpg_join", group=group)
+    message = bytes(2**20)
+    for _ in range(64):
+        client.session.send_chunks([message])
+        client.session.written(1)
+    assert (client.session.closing is not None) == is_cut_off
+    assert (client.session.backlog_bytes <= CLIENT_BACKLOG_BYTES_MAX + 2 * len(message)) == is_cut_off
+
+
+def test_a_client_is_named_while_it_stays_behind() -> None:
+    clock = Clock()
+    together = Backlog(clock)
+    account = Account(together, 1000, pytest.fail, 7, "indexer")
+    for _ in range(5):
+        account.add(20 * 2**20)
+        clock.now += backlog.BEHIND_S / 2
+        assert together.slow_clients() == []
+        account.remove(20 * 2**20)
+    account.add(9 * 2**20)
+    clock.now += backlog.BEHIND_S
+    account.remove(6 * 2**20)
+    assert [(each.name, each.pid, each.uid, each.is_cut_off) for each in together.slow_clients()] == [
+        ("indexer", 7, 1000, False)
+    ]
+    account.remove(2 * 2**20)
+    assert together.slow_clients() == []
+
+
+def test_the_latest_disconnected_clients_are_named_for_a_while() -> None:
+    clock = Clock()
+    together = Backlog(clock)
+    for pid in range(100):
+        Account(together, 0, lambda reason: None, pid, f"reader {pid // 2}").add(CLIENT_BACKLOG_BYTES_MAX + 1)
+    assert together.total_bytes == 0
+    assert [each.pid for each in together.slow_clients() if each.is_cut_off] == [91, 93, 95, 97, 99]
+    clock.now += backlog.CUT_OFF_NAMED_S
+    assert together.slow_clients() == []

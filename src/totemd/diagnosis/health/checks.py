@@ -1,4 +1,4 @@
-"""The health checks of the ring, quorum, clocks, versions and clients. They evaluate collected data and do no I/O."""
+"""The health checks of the ring, quorum, clocks and versions. They evaluate collected data and do no I/O."""
 
 from typing import Any, Final
 
@@ -9,13 +9,9 @@ from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.witness import members_witness_fault, standby_note
 from totemd.errors import printable
 from totemd.ids import NodeId
-from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
 from totemd.releases import PREVIOUS, WITNESS_ID, program_list
 
 CLOCK_SKEW_S: Final = 10.0
-SLOW_CLIENT_BYTES: Final = CLIENT_BACKLOG_BYTES_MAX // 2
-SLOW_CLIENT_SHARE: Final = 0.1
-"""A client is named as slow if its backlog is at least this fraction of the largest one."""
 
 _CANNOT_WRITE: Final = ("state_missing", "state_read_only", "state_unwritable", "state_failing")
 
@@ -166,21 +162,3 @@ def versions(state: Measured) -> Finding:
     if not absent:
         return found("versions.absent_witness", **facts)
     return found("versions.absent", absent, **facts)
-
-
-def slow_clients(state: Measured) -> Finding:
-    """Check that the daemon's clients read their events."""
-    vitals = state.status.vitals
-    if vitals is None:
-        return found("unknown.old_daemon", what="slow clients")
-    text = f"{vitals.client_backlog_bytes} bytes are queued for the daemon's clients"
-    if vitals.client_backlog_bytes < SLOW_CLIENT_BYTES:
-        return passed(text)
-    # A client that keeps up can also have some output queued at this moment.
-    largest_bytes = max((each.backlog_bytes for each in vitals.client_backlogs), default=0)
-    named = [
-        f"{printable(each.name) or 'an unnamed client'} (pid {each.pid}) is {each.backlog_bytes / 2**20:.1f} MiB behind"
-        for each in vitals.client_backlogs
-        if each.backlog_bytes >= largest_bytes * SLOW_CLIENT_SHARE
-    ]
-    return found("slow_clients", (state.status.nodeid,), clients=", ".join(named) or text)

@@ -93,6 +93,17 @@ def _lag(store: StoreStatus, report: StoreReport) -> int | None:
     return None if report.stored is None else max(each.stored or 0 for each in store.reports) - report.stored
 
 
+def _rewritten_rate(store: StoreStatus) -> int:
+    files = store.survey.rewritten if store.survey else None
+    return sum(each.bytes_per_s for each in files or ())
+
+
+def _slow_backlog(host: HostFacts) -> int | None:
+    if host.slow_clients is None:
+        return None
+    return sum(each.backlog_bytes for each in host.slow_clients if not each.is_cut_off)
+
+
 GAUGES: Final = (
     Gauge(
         "totemd_health",
@@ -195,6 +206,21 @@ GAUGES: Final = (
         lambda _, report: report.disk_free_bytes,
     ),
     _of_store("totemd_locks", "number of cluster locks that are held", lambda store: store.locks),
+    _of_replicas(
+        "totemd_locks_heaviest_user",
+        "number of locks and leases of the node's user who is nearest to the limit; 0 if no user is near it",
+        lambda _, report: max((each.held for each in report.lock_users), default=0),
+    ),
+    _of_store(
+        "totemd_files_rewritten_bytes_per_second",
+        "rate at which the files that the check files_wear names are written; 0 if it names none",
+        _rewritten_rate,
+    ),
+    _of_hosts(
+        "totemd_slow_client_backlog_bytes",
+        "output queued for the node's connected clients that the check slow_clients names; 0 if it names none",
+        _slow_backlog,
+    ),
     _of_services(
         "totemd_service_state",
         ("name", "state"),

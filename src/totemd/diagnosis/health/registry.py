@@ -8,7 +8,7 @@ from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
 from totemd.diagnosis.explanation import Positions, outages_with_causes, ranked, tier_of, with_causes
 from totemd.diagnosis.finding import Finding, Outcome, Severity, passed, unknown
-from totemd.diagnosis.health import checks, file_checks, firewall_checks, host_checks, service_checks
+from totemd.diagnosis.health import checks, file_checks, firewall_checks, heavy_users, host_checks, service_checks
 from totemd.diagnosis.health.file_checks import of_store
 from totemd.diagnosis.health.host_checks import of_hosts
 from totemd.diagnosis.health.model import Measured
@@ -92,7 +92,9 @@ CHECKS: Final = (
     Check("web_authority", Severity.WARNING, host_checks.authority),
     Check("api_tokens", Severity.WARNING, host_checks.api_tokens),
     Check("connections", Severity.WARNING, host_checks.connections),
-    Check("slow_clients", Severity.WARNING, checks.slow_clients),
+    Check("slow_clients", Severity.WARNING, heavy_users.slow_clients),
+    Check("locks", Severity.WARNING, of_store(heavy_users.locks)),
+    Check("files_wear", Severity.WARNING, of_store(heavy_users.wear)),
     Check("clock_skew", Severity.WARNING, checks.clock_skew),
     Check("versions", Severity.WARNING, checks.versions),
 )

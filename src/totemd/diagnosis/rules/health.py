@@ -8,6 +8,16 @@ from totemd.diagnosis.rules.rule import Outcome, Rule
 _UNKNOWN: Final = Outcome.UNKNOWN
 _VOTERS: Final = ("members", "quorum_device", "witness")
 _CLOCKS: Final = "check the time synchronization on the affected nodes (timedatectl, chronyc tracking)"
+_CLIENT: Final = "{program} (pid {pid}, uid {uid}) on {nodes}"
+_REWRITTEN: Final = " keeps being rewritten by {author}, which writes up to {daily_gb:.0f} GB a day to each node's disk"
+_WRITE_LESS: Final = "keep logs and other busy files on a local disk, or split them: each change writes the whole file"
+_LOCKS_HELD: Final = (
+    "with {usage.held} of {usage.limit}; {usage.held_here} are held on {nodes}, where that user runs {programs}"
+)
+_RELEASE_LOCKS: Final = (
+    "restart the program that does not release them, and they expire with their leases; `{command}` lists them",
+    "totemctl files locks",
+)
 _READ_ONLY: Final = "the shared files are read-only: {reason:reported}"
 _WAY_OUT: Final = "`{command}` shows how to continue with the replicas that are left"
 _STORE_LOG: Final = "check the log with `journalctl -u totemd-files`, then run: {command}"
@@ -158,6 +168,15 @@ RULES: Final = {
         "clients read too slowly: {clients}",
         "check whether the client is stopped or overloaded (ps -l PID), and resume or restart it",
     ),
+    "slow_clients.behind": Rule(
+        _CLIENT + " reads too slowly: it is {backlog_mib} MiB behind",
+        "check on that node whether the program is stopped or overloaded (`{command}`), and resume or restart it",
+        "ps -l {pid}",
+    ),
+    "slow_clients.cut_off": Rule(
+        _CLIENT + " was disconnected in the last 5 minutes, because it had fallen {backlog_mib} MiB behind",
+        "make that program read its events faster, or its peers send less; it has missed messages",
+    ),
     # The shared files
     "files_store": Rule(_UNAVAILABLE + "{error}", _STORE_LOG, "systemctl restart totemd-files", follows=("units",)),
     "files_store.start": Rule(_UNAVAILABLE + "totemd-files cannot start: {error}", "{advice}"),
@@ -224,6 +243,18 @@ RULES: Final = {
         "delete unneeded files or raise the limit: {command}",
         "totemctl files limits",
     ),
+    "files_wear": Rule(
+        "{path} (owner {owner})" + _REWRITTEN,
+        _WRITE_LESS + "; `{command}` shows the writes",
+        "totemctl files watch {path:quoted}",
+    ),
+    "files_wear.hidden": Rule(
+        "a file of {owner} below {path}" + _REWRITTEN,
+        "run `{command}` as root to see which file it is, and " + _WRITE_LESS,
+        "totemctl files watch {path:quoted}",
+    ),
+    "locks": Rule("user {user} is near the limit on locks and leases, " + _LOCKS_HELD, *_RELEASE_LOCKS),
+    "locks.full": Rule("user {user} gets no more locks or leases, " + _LOCKS_HELD, *_RELEASE_LOCKS),
     "files_secrets": Rule(
         "the ring is unencrypted, so anyone on the network can read the secret files, such as fence devices' passwords",
         "give all nodes one key file (totemctl cluster keygen FILE), set totem.secauth to on, restart them together, "

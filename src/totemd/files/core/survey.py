@@ -14,7 +14,7 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.messages import Member
 from totemd.files.core.operation_bytes import unpack
-from totemd.measures import ConnectionUsage, reuse_s
+from totemd.measures import ConnectionUsage, LockUser, reuse_s
 from totemd.measures import Flood as Flood
 from totemd.measures import Mount as Mount
 from totemd.record import record, replace
@@ -26,6 +26,7 @@ This limits the network traffic that a user can cause by running health checks.
 """
 
 ERROR_CHARS_MAX: Final = 200
+LOCK_USERS_MAX: Final = 5
 
 MOUNT_PROBE_S: Final = 2.0
 """The interval at which a mount's supervisor tests the mount, and tells the store."""
@@ -80,6 +81,7 @@ class Report:
     connections: ConnectionUsage | None = None
     """The use of the limit on clients that is closest to being reached."""
     flood: Flood | None = None
+    lock_users: tuple[LockUser, ...] = ()
 
 
 def encode_report(report: Report, *, asks: bool) -> bytes:
@@ -90,6 +92,7 @@ def encode_report(report: Report, *, asks: bool) -> bytes:
     fields += [report.disk_fault, report.directory, report.slow_writes_us, mounts]
     fields.append(report.connections and astuple(report.connections))
     fields.append(report.flood and astuple(report.flood))
+    fields.append([astuple(each) for each in report.lock_users])
     return bytes(msgpack.packb(fields, unicode_errors="replace"))
 
 
@@ -102,9 +105,8 @@ def decode_report(data: bytes) -> tuple[Report, bool]:
         case [bool(asks), int(stored), bool(behind), str(error), int(write_us), int(free), *more] if (
             min(stored, write_us, free) >= 0 and len(error) <= ERROR_CHARS_MAX
         ):
-            return Report(
-                int(stored), behind, error, int(write_us), int(free), *_decode_more(more), _decode_flood(more[5:])
-            ), asks
+            heavy = _decode_flood(more[5:]), _decode_lock_users(more[6:])
+            return Report(int(stored), behind, error, int(write_us), int(free), *_decode_more(more), *heavy), asks
     raise _malformed()
 
 
@@ -130,6 +132,20 @@ def _decode_flood(fields: list[object]) -> Flood | None:
         case [[int(pid), str(program), int(waiting_bytes), *_], *_]:
             return Flood(int(pid), program[:ERROR_CHARS_MAX], int(waiting_bytes))
     return None
+
+
+def _decode_lock_users(fields: list[object]) -> tuple[LockUser, ...]:
+    match fields:
+        case [list(users) | tuple(users), *_]:
+            return tuple(map(_decode_lock_user, users[:LOCK_USERS_MAX]))
+    return ()
+
+
+def _decode_lock_user(fields: object) -> LockUser:
+    match fields:
+        case [str(user), int(held), int(limit), int(held_here), str(programs), *_]:
+            return LockUser(user[:ERROR_CHARS_MAX], int(held), int(limit), int(held_here), programs[:ERROR_CHARS_MAX])
+    raise _malformed()
 
 
 def _decode_mount(fields: object) -> Mount:
@@ -228,4 +244,5 @@ class Survey:
             "mounts": [asdict(mount) for mount in report.mounts],
             "connections": report.connections and asdict(report.connections),
             "flood": report.flood and asdict(report.flood),
+            "lock_users": [asdict(each) for each in report.lock_users],
         }

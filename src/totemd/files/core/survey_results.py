@@ -3,7 +3,7 @@
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.measures import ConnectionUsage, Flood, Mount
+from totemd.measures import ConnectionUsage, Flood, LockUser, Mount, RewrittenFile
 from totemd.record import record
 
 UNRESPONSIVE_S: Final = 2.5
@@ -30,6 +30,7 @@ class StoreReport:
     mounts: tuple[Mount, ...] = ()
     connections: ConnectionUsage | None = None
     flood: Flood | None = None
+    lock_users: tuple[LockUser, ...] = ()
 
     @property
     def is_unresponsive(self) -> bool:
@@ -50,6 +51,8 @@ class SurveyResults:
     stores: tuple[StoreReport, ...]
     undelivered_s: float | None = None
     """Seconds for which this node's health report has been waiting for delivery by the ring, or None."""
+    rewritten: tuple[RewrittenFile, ...] | None = None
+    """The files that any node keeps rewriting, as the local store has counted. None if it is too old for that."""
 
     @property
     def is_stalled(self) -> bool:

@@ -23,7 +23,8 @@ from totemd.files.reserved import WEB_FEATURE
 from totemd.files.store.admission import Hooks, role_in
 from totemd.files.store.callers import caller_with, is_privileged, peer_credentials, peer_pid
 from totemd.files.store.interface import CHANGE, READ_FEATURES, Interface, find_request
-from totemd.files.store.locks.requests import ACQUIRE, LOCK_FEATURES, LOCK_REQUESTS
+from totemd.files.store.locks.requests import ACQUIRE, LOCK_FEATURES, LOCK_REQUESTS, USER_LOCKS_MAX
+from totemd.files.store.locks.users import LockUsers
 from totemd.files.store.locks.waits import LockWaits
 from totemd.files.store.outbox import Outbox
 from totemd.files.store.readiness import Readiness
@@ -40,7 +41,8 @@ from totemd.host.shortage.threads import in_thread
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
 from totemd.limits import FILES_BUFFER_BYTES
-from totemd.measures import ConnectionUsage
+from totemd.measures import ConnectionUsage, LockUser
+from totemd.record import replace
 
 PROTOCOL: Final = 1
 SOCKET_NAME: Final = "files.sock"
@@ -91,6 +93,9 @@ LARGE_CHANGES_MAX: Final = 8
 FLOOD_BYTES: Final = 4 * 1024 * 1024
 """A process floods the store if its changes that wait for their turn cost this much."""
 
+PROGRAMS_NAMED_MAX: Final = 3
+PROGRAM_CHARS_MAX: Final = 40
+
 BOUNDS: Final = FrameBounds(array_entries_max=STEPS_MAX, map_entries_max=16)
 
 _RECEIVE_BYTES: Final = 256 * 1024
@@ -127,6 +132,10 @@ class Server:
         self._processes: dict[int, tuple[int, int]] = {}
         """The pid and uid of each session."""
         store.flood = self._flood
+        self._users: dict[int, str] = {}
+        """The user of each unprivileged session."""
+        self._lock_users = LockUsers()
+        store.lock_users = self._users_near_lock_limit
 
     async def run(self) -> None:
         """Accept connections until cancelled."""
@@ -165,6 +174,9 @@ class Server:
             caller = await in_thread(caller_with, uid, gid, abandon_on_cancel=True)
             if await connection.handshake(self._welcome(caller, session)):
                 self._holders.greeted(pid, uid, connection.client)
+                if not caller.is_root:
+                    self._users[session] = caller.user
+                    self._lock_users.connected(caller.user)
                 limiter: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes[uid]
                 interface = Interface(
                     self._store,
@@ -186,6 +198,7 @@ class Server:
         finally:
             self._receipts.open_connections.discard(session)
             del self._processes[session]
+            self._users.pop(session, None)
             self._holders.closed(pid, uid)
             self._connections[uid] -= 1
             if not self._connections[uid]:
@@ -207,6 +220,19 @@ class Server:
                 waiting[process] += self._store.replica.pending.turns.cost_of(session)
         (pid, uid), cost_bytes = max(waiting.items(), key=lambda pair: pair[1], default=((0, 0), 0))
         return Flood(pid, self._holders.name_of(pid, uid), cost_bytes) if cost_bytes >= FLOOD_BYTES else None
+
+    def _users_near_lock_limit(self) -> tuple[LockUser, ...]:
+        replica = self._store.replica
+        if replica is None:
+            return ()
+        found = self._lock_users.near_limit(self._store.state.locks.all(), replica.identity.life, USER_LOCKS_MAX)
+        return tuple(replace(each, programs=self._programs_of(each.user)) for each in found)
+
+    def _programs_of(self, user: str) -> str:
+        """Name the processes of a user that have the most connections, and among equals the oldest."""
+        processes = Counter(self._processes[session] for session, owner in self._users.items() if owner == user)
+        largest = [process for process, _ in processes.most_common(PROGRAMS_NAMED_MAX)]
+        return ", ".join(f"{self._holders.name_of(pid, uid)[:PROGRAM_CHARS_MAX]} (pid {pid})" for pid, uid in largest)
 
     def _is_at_user_limit(self, uid: int) -> bool:
         unprivileged = sum(number for user, number in self._connections.items() if not is_privileged(user))

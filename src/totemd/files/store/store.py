@@ -6,6 +6,7 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import asdict
 from hashlib import blake2b
 from math import inf
 from typing import Final, TypeVar
@@ -43,6 +44,7 @@ from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation
 from totemd.files.core.pending import ANYONE, PENDING_BYTES_MAX, Writer
 from totemd.files.core.reads.committed import Scope
 from totemd.files.core.replica import Identity, Replica
+from totemd.files.core.rewrites import Rewrites
 from totemd.files.core.round import REASONS
 from totemd.files.core.secrecy import marking_refusal
 from totemd.files.core.state import Outcome, State, Stored
@@ -60,7 +62,7 @@ from totemd.files.store.token_writes import TokenWrites
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
-from totemd.measures import ConnectionUsage, SlowOperations
+from totemd.measures import ConnectionUsage, LockUser, SlowOperations
 from totemd.record import replace
 from totemd.wire.epochs import REQUESTED_MAX
 from totemd.wire.replicas import ReplicaSet
@@ -161,6 +163,8 @@ class FileStore:
         self.mounts = Mounts()
         self.connection_usage: Callable[[], ConnectionUsage | None] = lambda: None
         self.flood: Callable[[], Flood | None] = lambda: None
+        self.lock_users: Callable[[], tuple[LockUser, ...]] = lambda: ()
+        self._rewrites = Rewrites()
         self._writes = SlowOperations()
 
     # Clients
@@ -176,16 +180,23 @@ class FileStore:
 
         The request is skipped if any node has made the same request very recently.
         """
+        now = self._clock()
+        rewritten = [asdict(each) for each in self._rewrites.heaviest(self.view.tree, now)]
         if self._survey is None:
-            return {"undelivered_s": None, "stores": []}
-        self._survey.start(self._clock(), routine=routine)
-        return self._survey.results(self._clock())
+            return {"undelivered_s": None, "stores": [], "rewritten": rewritten}
+        self._survey.start(now, routine=routine)
+        return {**self._survey.results(now), "rewritten": rewritten}
 
     def _own_report(self) -> Report:
         report, now = self.disk.report(behind=self.replica is not None and self.replica.behind), self._clock()
         slow_us, mounts = round(self._writes.slow_s(now) * 1e6), self.mounts.current(now)
         return replace(
-            report, slow_writes_us=slow_us, mounts=mounts, connections=self.connection_usage(), flood=self.flood()
+            report,
+            slow_writes_us=slow_us,
+            mounts=mounts,
+            connections=self.connection_usage(),
+            flood=self.flood(),
+            lock_users=self.lock_users(),
         )
 
     async def do(
@@ -318,6 +329,7 @@ class FileStore:
             if self.replica is not None and effect.changes.version == self.replica.committed:
                 self.disk.save_commit_point()
             self._notify(self.commit_followers, effect.changes)
+            self._rewrites.committed(effect.changes, self._clock())
         elif isinstance(effect, ReadReady):
             self._waiting_reads.pop(effect.number)[1](FileError(effect.code, effect.text) if effect.code else None)
         elif isinstance(effect, Answer):

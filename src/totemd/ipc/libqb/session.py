@@ -140,6 +140,7 @@ class QbSession:
         """The reason for closing the connection; "" if the client requested it, None while it is open."""
         self._backlog = services.backlog
         self._account = Account(services.backlog, credentials.uid, self.cut, credentials.pid, process_name)
+        self._account.may_exceed = True
         # 0 if the client is not throttled. Throttling also ends after THROTTLE_MAX_S.
         self._unread_bytes = 0
         """Bytes that a slow client still has to read before the daemon resumes handling its requests."""

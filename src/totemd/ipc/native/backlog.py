@@ -1,7 +1,10 @@
 """Limits the memory used by output that is queued for slow clients, on totemd's own socket and on the libqb sockets.
 
-Each client has a limit. A client that is over its limit is disconnected if it reads nothing for CLIENT_SILENCE_MAX_S
-seconds.
+A client is disconnected as soon as it exceeds its limit. The ring waits for no reader, so nothing else can bound what
+other nodes send to it.
+
+Two kinds of client may exceed the limit for as long as they keep reading. Clients of corosync's libraries were written
+for a daemon that has no limit. The store must take changes that are as large as the limit.
 
 The total for all clients is also limited. While the total is too high, the daemon disconnects clients of the user with
 the most queued output. This protects the clients of other users. Clients that have stopped reading are disconnected
@@ -18,6 +21,17 @@ from totemd.limits import (
     CLIENTS_BACKLOG_BYTES_MAX,
     CLIENTS_BACKLOG_MEMORY_DIVISOR,
 )
+from totemd.measures import SlowClient
+from totemd.record import replace
+
+BEHIND_BYTES: Final = 8 * 1024 * 1024
+CAUGHT_UP_BYTES: Final = 2 * 1024 * 1024
+"""A client is behind from when its backlog exceeds BEHIND_BYTES until it has fallen below this."""
+BEHIND_S: Final = 10.0
+"""How long a client must be behind before the health check names it. A burst is over sooner."""
+CUT_OFF_NAMED_S: Final = 300.0
+"""How long a disconnected client is named. One that reconnects and falls behind again is then one lasting finding."""
+NAMED_MAX: Final = 5
 
 # When clients must be disconnected to free memory, stalled ones go first.
 STALLED_AFTER_S: Final = 1.0
@@ -38,6 +52,8 @@ class Backlog:
         self.limit_bytes = CLIENTS_BACKLOG_BYTES_MAX
         self._peak_bytes = 0
         self._waiting: dict[Account, None] = {}
+        self._cut_off: dict[tuple[int, str], tuple[float, SlowClient]] = {}
+        """The latest clients that were disconnected for their backlog, and when, by user and name."""
 
     def fit_to(self, memory_bytes: int) -> None:
         """Set the limit on the total for a host with this much memory."""
@@ -60,6 +76,21 @@ class Backlog:
     def largest(self, count: int) -> list["Account"]:
         """Return the queue size records of the `count` clients with the most unsent output, largest first."""
         return sorted(self._waiting, key=lambda account: -account.queued_bytes)[:count]
+
+    def slow_clients(self) -> list[SlowClient]:
+        """Return the clients that have been behind for a while, and those that were recently disconnected for it."""
+        now = self.clock()
+        behind = [each for each in self.largest(len(self._waiting)) if each.behind_s >= BEHIND_S]
+        cut_off = [client for at, client in self._cut_off.values() if now < at + CUT_OFF_NAMED_S]
+        return [each.described() for each in behind[:NAMED_MAX]] + cut_off
+
+    def note_cut_off(self, account: "Account") -> None:
+        """Remember a client that is being disconnected for its backlog."""
+        key = account.uid, account.name
+        self._cut_off.pop(key, None)
+        self._cut_off[key] = self.clock(), replace(account.described(), is_cut_off=True)
+        if len(self._cut_off) > NAMED_MAX:
+            del self._cut_off[next(iter(self._cut_off))]
 
     def enforce(self) -> None:
         """Disconnect clients until the total of their queued output is within the limit.
@@ -102,7 +133,18 @@ class Backlog:
 class Account:
     """The count of output bytes queued for one client, which runs as user `uid`."""
 
-    __slots__ = ("_backlog", "_closed", "_cut", "_stalled_since", "name", "pid", "queued_bytes", "uid")
+    __slots__ = (
+        "_backlog",
+        "_behind_since",
+        "_closed",
+        "_cut",
+        "_stalled_since",
+        "may_exceed",
+        "name",
+        "pid",
+        "queued_bytes",
+        "uid",
+    )
 
     def __init__(self, backlog: Backlog, uid: int, cut: Callable[[str], None], pid: int = 0, name: str = "") -> None:
         """Start counting a client's queued output towards the total for all clients, which `backlog` tracks.
@@ -118,6 +160,9 @@ class Account:
 
         Too much means more than CLIENT_BACKLOG_BYTES_MAX. Any read by the client resets this to None.
         """
+        self._behind_since: float | None = None
+        self.may_exceed = False
+        """Whether the client may exceed its limit while it reads something every CLIENT_SILENCE_MAX_S."""
         self.uid = uid
         self.pid = pid
         self.name = name
@@ -128,37 +173,42 @@ class Account:
         """How long the client has read nothing while over its output limit. 0 if it is within the limit."""
         return 0.0 if self._stalled_since is None else self._backlog.clock() - self._stalled_since
 
-    def add(self, size_bytes: int) -> None:
-        """Record that `size_bytes` more output is queued for the client.
+    @property
+    def behind_s(self) -> float:
+        """How long the client has been behind; 0 if it is not."""
+        return 0.0 if self._behind_since is None else self._backlog.clock() - self._behind_since
 
-        Disconnect the client if its queued output exceeds the per-client limit and it has stopped reading.
-        """
+    def described(self) -> SlowClient:
+        """Return the client as the health check names it."""
+        return SlowClient(self.name, self.pid, self.uid, self.queued_bytes)
+
+    def add(self, size_bytes: int) -> None:
+        """Record that `size_bytes` more output is queued for the client, and disconnect it if that is too much."""
         self.queued_bytes += size_bytes
         if self._closed:
             return
+        self._backlog.add(self, size_bytes)
+        if self.queued_bytes > BEHIND_BYTES and self._behind_since is None:
+            self._behind_since = self._backlog.clock()
         if self.queued_bytes > CLIENT_BACKLOG_BYTES_MAX:
             if self._stalled_since is None:
                 self._stalled_since = self._backlog.clock()
-            if self.silent_s > CLIENT_SILENCE_MAX_S:
-                self.cut_off(
-                    f"client does not read its messages: {self.queued_bytes} bytes queued", added_bytes=size_bytes
-                )
-                return
-        self._backlog.add(self, size_bytes)
+            if not self.may_exceed or self.silent_s > CLIENT_SILENCE_MAX_S:
+                self.cut_off(f"client does not read its messages: {self.queued_bytes} bytes queued")
 
     def remove(self, size_bytes: int) -> None:
         """Record that the client has read `size_bytes` of its queued output, and so is not stalled."""
         self.queued_bytes -= size_bytes
         self._stalled_since = None
+        if self.queued_bytes < CAUGHT_UP_BYTES:
+            self._behind_since = None
         if not self._closed:
             self._backlog.remove(self, size_bytes)
 
-    def cut_off(self, reason: str, *, added_bytes: int = 0) -> None:
+    def cut_off(self, reason: str) -> None:
         """Disconnect the client and subtract its queued output from the total for all clients."""
-        # `added_bytes` are counted for this client but not yet in the total, so they must not be subtracted from it.
-        self.queued_bytes -= added_bytes
+        self._backlog.note_cut_off(self)
         self.close()
-        self.queued_bytes += added_bytes
         self._cut(reason)
 
     def close(self) -> None:

@@ -87,6 +87,10 @@ class Client:
         """The number of bytes of replies and events for this client that have not been written to its socket yet."""
         return self._account.queued_bytes
 
+    def allow_large_backlog(self) -> None:
+        """Let this client exceed the limit on its queued output for as long as it keeps reading."""
+        self._account.may_exceed = True
+
     def take_output(self) -> list[bytes]:
         """Remove and return the byte strings queued for the client's socket. Call `written` as they are sent."""
         return self._outbox.take()

@@ -6,7 +6,7 @@ These are cpg_join, cpg_leave, cpg_multicast, cpg_members and cpg_groups.
 from collections.abc import Sequence
 
 from totemd.errors import Code, ServiceError
-from totemd.ipc.native.access import Level
+from totemd.ipc.native.access import FILES, Level
 from totemd.ipc.native.arguments import BOOLEAN, BYTES, U32_MAX, Argument, Arguments, choice, integer
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import member_map
@@ -33,6 +33,8 @@ def _join(services: Services, client: Client, ident: int, given: Arguments) -> o
     client.check_subscription(ident)
     cpg.join(endpoint, group, pid, needs_confirmation=given["needs_confirmation"])
     client.subscriptions[ident] = endpoint
+    if group == FILES:
+        client.allow_large_backlog()
     if client.level is not Level.READER:
         # A read-only client sees the group's membership but cannot send.
         client.groups[group] = endpoint
