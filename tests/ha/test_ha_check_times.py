@@ -11,7 +11,7 @@ from totemd.ha.admin.settings import _new_features
 from totemd.ha.core.local.check_times import IoCounters, Progress, Standbys, StartHistory, detection_s
 from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition
 from totemd.ha.core.model.reports import ManagedUnit
-from totemd.ha.runner import checks, monitor, review
+from totemd.ha.runner import checks, monitor
 from totemd.ha.runner.activation.supervising import Overseer
 from totemd.ha.runner.systemd import UnitState
 from totemd.ha.settings import BLANK, with_values
@@ -235,13 +235,3 @@ def test_a_unit_that_was_killed_in_its_stop_gets_time_to_recover(ending, expecte
     parts.environment = SimpleNamespace(has_new_token=False)
     Overseer.note_start(SimpleNamespace(_parts=parts, history=history, culprits=()))
     assert patience_s(history) == expected_s
-
-
-@pytest.mark.trio
-async def test_a_trial_runs_no_command_because_tokens_can_ask_for_one(tmp_path):
-    with trio.socket.socket() as listener:
-        await listener.bind(("127.0.0.1", 0))
-        listener.listen()
-        settings = {"follow": f"tcp://127.0.0.1:{listener.getsockname()[1]}", "check_command": f"touch {tmp_path}/ran"}
-        assert await review.try_followed_check(with_values(ADDRESS, settings)) == ("", "")
-    assert not (tmp_path / "ran").exists()

@@ -10,12 +10,14 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import anyio
+import trio
 from anyio.from_thread import start_blocking_portal
 
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.files.trust import root_only
+from totemd.ha.admin import judgement
 from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.inquiries import Assessment, LogAnswer
 from totemd.ha.core.model.observation import (
@@ -32,6 +34,7 @@ from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.ports import Power, Purpose
 from totemd.ha.node_names import NodeNames
+from totemd.ha.runner import trials
 from totemd.ha.runner.guests.qemu import attendant
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.host.clock import clock
@@ -65,6 +68,7 @@ def assessment(faults, resources, payloads=()):
         shared_disks=("san is B" if "local disk" in faults else "san is A",),
         running="active" in faults,
         check_failure="HTTP status 503" if "replica" in faults else "",
+        has_tried_checks="old" not in faults,
         why_not_live="no port is free" if "no port" in faults else "",
         why_not_now="QEMU is running its block job b (backup)" if "block job" in faults else "",
         payloads=payloads if "payload" in faults else (),
@@ -89,6 +93,7 @@ class FakeWorkload:
 
     def __init__(self, faults, definition, publish_log):
         self.faults, self.resources, self.publish_log = faults, definition.resources, publish_log
+        self.definition = definition
         self.follows = definition.follow
         self.wanted, self.token, self.stops = False, 0, 0
         self.state = State.STRAY if "active" in faults else State.STOPPED
@@ -151,6 +156,7 @@ class FakeWorkload:
         self.stop_ends_by = clock() + 3600
 
     def configure(self, definition):
+        self.definition = definition
         self.follows = definition.follow
         self.update()
 
@@ -158,7 +164,10 @@ class FakeWorkload:
 
 
 class FakeHost:
-    """A runner. Its own faults: mute (answers no inquiry), buggy (fails to), old (shows no version)."""
+    """A runner. Its own faults: mute (answers no inquiry), buggy (fails to), old (shows no version).
+
+    With tries, it really runs the checks of an inquiry.
+    """
 
     def __init__(self, portal, node, store):
         self.portal, self.node, self.store = portal, node, store
@@ -229,7 +238,14 @@ class FakeHost:
             await anyio.sleep_forever()
         if "buggy" in self.faults:
             raise RuntimeError("a bug")
-        return assessment(self.faults, inquiry.definition.resources, inquiry.definition.payloads)
+        found = assessment(self.faults, inquiry.definition.resources, inquiry.definition.payloads)
+        if "tries" not in self.faults:
+            return found
+        workload = self.workloads.get(inquiry.name)
+        stored = workload.definition if workload else None
+        environment = {} if workload and workload.state is State.RUNNING else None
+        try_checks = partial(trio.run, trials.with_trials, found, inquiry, stored, environment)
+        return await anyio.to_thread.run_sync(try_checks)
 
     def write(self, path, data, *rest):
         self.files.write(path, data, *rest)
@@ -249,6 +265,8 @@ class Site:
     def __init__(self, hosts):
         self.hosts = hosts
         self.hake, self.ling, self.tope = hosts
+        self.watches = False
+        """Whether commands spend time on watching a service that runs. These never fail unless a test says so."""
 
     def ctl(self, line, status=0, on=None):
         """Run a totemctl command, by default on tope, check its exit status, and return its `out` and `err`."""
@@ -256,6 +274,7 @@ class Site:
         sockets = {"TOTEMD_SOCKET": str(host.node.socket), "TOTEMD_FILES_SOCKET": str(host.store.socket)}
         with (
             patch.dict(os.environ, sockets),
+            patch.object(judgement, "WATCH_MAX_S", judgement.WATCH_MAX_S if self.watches else 0.0),
             redirect_stdout(io.StringIO()) as out,
             redirect_stderr(io.StringIO()) as err,
         ):

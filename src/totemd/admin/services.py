@@ -1,11 +1,13 @@
 """The operations on highly available services. `totemd.ha.admin` decides and writes; these wait, warn and advise."""
 
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
+from totemd.admin.service_watch import await_definitions
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.errors import printable
@@ -83,12 +85,15 @@ def _finish(
     advice: str = "",
     warnings: Callable[[View], Iterable[str]] = lambda _: (),
     before: View | None = None,
+    wait: Callable[[], View] | None = None,
 ) -> ServiceChange:
-    """Wait up to `wait_s` for the nodes to carry out `change`. `warnings` gets the state afterwards."""
+    """Wait up to `wait_s` for the nodes to carry out `change`, or call `wait`. `warnings` gets the state afterwards."""
     admin = session.services
     warn_of_fallbacks(session, change)
     try:
-        if wait_s:
+        if wait_s and wait:
+            view = wait()
+        elif wait_s:
             view = admin.wait(change, wait_s, session.progress, is_patient=session.is_patient)
         else:
             view = admin.view()
@@ -215,21 +220,51 @@ def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[
     change = admin.define(replace(proposal, settings=settings), previewed, session.progress)
     if proposal.dry_run:
         return _finish(session, change, 0, [name])
-    return _finish(session, change, wait_s, [name], "", lambda view: final_warnings(view, name, waited=wait_s > 0))
+    wait = partial(await_definitions, session, change, wait_s, before, [name], ()) if change.changed else None
+    warnings = partial(final_warnings, name=name, waited=wait_s > 0)
+    return _finish(session, change, wait_s, [name], warnings=warnings, wait=wait)
 
 
 def review_preview(
-    session: Session, view: View, name: str, preview: Preview, shared: Iterable[str], *, forced: bool, prefix: str = ""
+    session: Session,
+    view: View,
+    name: str,
+    preview: Preview,
+    shared: Iterable[str],
+    *,
+    forced: bool,
+    prefix: str = "",
+    taken: Collection[str] = (),
 ) -> None:
-    """Give a preview's warnings, after `prefix`. Raise Refused if the change would end the caller's shell."""
+    """Give a preview's warnings, after `prefix`. Raise Refused if the change would end the caller's shell.
+
+    `taken` are the units that services have after the change.
+    """
     for text in _preview_warnings(name, preview, forced=forced):
         session.warn(prefix + text)
     kept = {unit.name for node in preview.nodes for unit in node.units}.union(shared)
-    if (released := _mounts(view, name) - kept) and not all(node.unchecked for node in preview.nodes):
-        session.warn(_about_holds(name, released))
+    if not all(node.unchecked for node in preview.nodes):
+        if leaving := [unit for unit in _units(view, name) if unit not in kept and unit not in taken]:
+            advice = _unit_advice("Units that leave a service", leaving)
+            session.warn("\n  ".join([f"{name} no longer manages {', '.join(leaving)}:", *advice]))
+        if released := _mounts(view, name) - kept:
+            session.warn(_about_holds(name, released))
     for node in preview.nodes:
         if session.is_local and node.nodeid == view.ring.nodeid:
             own_shell.check(name, node.stops)
+
+
+def _units(view: View, name: str) -> tuple[str, ...]:
+    definition = view.snapshot.definitions.get(name)
+    return definition.resources.units if definition else ()
+
+
+def _unit_advice(subject: str, units: Sequence[str]) -> list[str]:
+    """Say what becomes of units that no service manages any more."""
+    return [
+        f"{subject} stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}",
+        "Units that are enabled will start at boot again, on every node.",
+    ]
 
 
 def _mounts(view: View, name: str) -> set[str]:
@@ -258,6 +293,7 @@ def spelled_out(view: View, key: str, value: Any) -> Any:
 def _preview_warnings(name: str, preview: Preview, *, forced: bool) -> Iterator[str]:
     allowed = [node for node in preview.nodes if node.allowed]
     yield from (f"not checked on {line}" for line in by_text((node.name, node.unchecked) for node in preview.nodes))
+    yield from preview.check_warnings
     if forced or not preview.refusals:
         yield from (f"despite this: {text}" for text in preview.refusals)
         yield from (f"{node.name} cannot run {name}: {node.problem}" for node in allowed if node.problem)
@@ -407,11 +443,8 @@ def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wai
 
 def removal_advice(view: View, name: str) -> list[str]:
     """Say what becomes of a service's units once it is removed."""
-    lines = []
-    definition = view.snapshot.definitions.get(name)
-    if definition and (units := definition.resources.units):
-        lines.append(f"Its units stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}")
-        lines.append("Units that are enabled will start at boot again, on every node.")
+    units = _units(view, name)
+    lines = _unit_advice("Its units", units) if units else []
     if mounts := _mounts(view, name):
         lines.append(f"But {_about_holds(name, mounts)}")
     return lines

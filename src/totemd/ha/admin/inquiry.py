@@ -12,6 +12,7 @@ from totemd.client.blocking import ANSWER_TIMEOUT_S, BlockingClient
 from totemd.client.errors import Refused
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.access import Access, pause
+from totemd.ha.admin.settings import has_new_check
 from totemd.ha.core.model.definitions import QEMU_UNIT
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogInquiry
 from totemd.ha.core.model.reports import Caveat
@@ -19,6 +20,7 @@ from totemd.ha.core.model.templates import time_for_agents_s
 from totemd.ha.core.model.warning_kinds import UNSTARTABLE
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.record import replace
 from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, UNIT_LOG, Answer, Failure
 
 ANSWER_S: Final = 50.0
@@ -61,6 +63,8 @@ def assessed(
         asked.intersection_update(only)
     if starting := sorted(asked.difference(view.present.values())):
         report(f"waiting for {view.short_label(*starting)} to examine the service")
+    stored = view.snapshot.definitions.get(inquiry.name)
+    inquiry = replace(inquiry, tries_command=has_new_check(stored, inquiry.definition))
     data = encode(inquiry) if topic == ASSESS else inquiry.name.encode()
     answers = _ask(access, topic, data, asked, ANSWER_S + time_for_agents_s(inquiry.definition.resources.units))
     if not view.names:

@@ -7,8 +7,9 @@ from typing import Final
 from totemd.documents import InvalidDocument
 from totemd.errors import printable
 from totemd.files.reserved import AGENTS
+from totemd.ha.admin.judgement import has_run
 from totemd.ha.admin.order import holdup
-from totemd.ha.admin.settings import payloads_beyond, same_parts
+from totemd.ha.admin.settings import has_new_check, has_new_followed_check, payloads_beyond, same_parts
 from totemd.ha.core.local.check_times import detection_s, short_startup_s
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
@@ -69,6 +70,8 @@ class Preview:
     """A sentence on how long a failover would take, or why there would be none."""
     failed_check: tuple[str, ...] = ()
     """For each of the service's checks, a sentence on the outage after it fails."""
+    check_warnings: tuple[str, ...] = ()
+    """Where a new check cannot be run, if that is no reason to refuse it, and where it could not be tried."""
 
 
 def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: bool = True) -> list[str]:
@@ -100,11 +103,13 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
     units = (*new.resources.units, *(unit.name for node in nodes for unit in node.units))
     if len(nodes) == 2 and not view.ring.witness and resources_of(units):
         refusals.append("DRBD would freeze whenever one of the two nodes fails: add a witness first")
-    if found and old and new.follow not in ("", old.follow):
-        failures = [(view.label(nodeid), printable(answers[nodeid].check_failure)) for nodeid in able]
-        if failures and all(failure for _, failure in failures):
-            causes = "; ".join(by_text(failures))
-            refusals.append(f"no node would run the service, because the check passes on none ({causes})")
+    trials = {node.nodeid: answers[node.nodeid] for node in nodes if node.nodeid in able}
+    doubts = list(_untried(view, old, new, trials))
+    is_running = bool(found or adopt) or has_run(view, name, new)
+    for text, is_certain in _mistakes(view, name, new, trials) if has_new_check(old, new) else ():
+        (refusals if is_running and is_certain else doubts).append(text)
+    if is_running and has_new_followed_check(old or BLANK, new):
+        refusals += _passing_nowhere(view, trials)
     if found and old and view.placement(name).standing.runs and (cause := holdup(view, new)):
         is_banned = new.allow and found.owner.nodeid not in new.allow
         if is_banned or not same_parts(old, new):
@@ -120,7 +125,44 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
     if view.has_unfenced_disk(new, owner):
         failover = f"Failover: not automatic, because {UNFENCED_CAUSE}"
     failed_check = tuple(_failed_check(new, can_move=len(able) > 1))
-    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover, failed_check)
+    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover, failed_check, tuple(doubts))
+
+
+def _untried(view: View, old: Definition | None, new: Definition, trials: Mapping[NodeId, Assessment]) -> Iterator[str]:
+    if not has_new_check(old, new):
+        return
+    text = "it is unknown whether the new check works: the node's release is too old to try it, or it took too long"
+    untried = [(view.label(nodeid), text) for nodeid, answer in trials.items() if not answer.has_tried_checks]
+    yield from (f"on {line}" for line in by_text(untried))
+
+
+def _mistakes(
+    view: View, name: str, new: Definition, trials: Mapping[NodeId, Assessment]
+) -> Iterator[tuple[str, bool]]:
+    """Yield where a check cannot be run, and whether it is sure to stay that way once the service is there."""
+    found = view.held(name)
+    old = view.snapshot.definitions.get(name)
+    keeper = found.owner.nodeid if found and old and same_parts(old, new) else 0
+    certain = []
+    likely: list[tuple[str, str]] = []
+    for nodeid, answer in trials.items():
+        label = view.label(nodeid)
+        if answer.followed_mistake:
+            certain.append((label, f"the followed check cannot be run, because {printable(answer.followed_mistake)}"))
+        if answer.health_mistake:
+            text = f"the check cannot be run, because {printable(answer.health_mistake)}"
+            # The program may lie on a file system that only the owner has.
+            may_come = nodeid != keeper and any(unit.name.endswith(".mount") for unit in answer.units)
+            (likely if may_come else certain).append((label, text))
+    yield from ((f"on {line}", True) for line in by_text(certain))
+    yield from ((f"on {line}, unless a mount of the service brings it", False) for line in by_text(likely))
+
+
+def _passing_nowhere(view: View, trials: Mapping[NodeId, Assessment]) -> Iterator[str]:
+    has_verdict = any(not answer.followed_mistake for answer in trials.values())
+    if has_verdict and all(answer.check_failure for answer in trials.values()):
+        causes = by_text((view.label(nodeid), printable(answer.check_failure)) for nodeid, answer in trials.items())
+        yield f"no node would run the service, because the check passes on none ({'; '.join(causes)})"
 
 
 def _confirmed_for_others(view: View, name: str, named: Sequence[PayloadName]) -> Iterator[str]:

@@ -60,13 +60,26 @@ def same_parts(old: Definition, new: Definition) -> bool:
     return same_resources(old.resources, new.resources)
 
 
+def has_new_check(old: Definition | None, new: Definition) -> bool:
+    """Return whether the change brings a health check or a followed check that the service has not run that way."""
+    old = old or BLANK
+    return has_new_followed_check(old, new) or (
+        new.resources.check not in ("", old.resources.check) or new.health_command not in ("", old.health_command)
+    )
+
+
+def has_new_followed_check(old: Definition, new: Definition) -> bool:
+    """Return whether the service is to follow another URL or command."""
+    has_other_command = new.supervision.check_command != old.supervision.check_command
+    return bool(new.follow) and (new.follow != old.follow or has_other_command)
+
+
 def needs_inquiry(old: Definition | None, new: Definition) -> bool:
     """Return whether the change affects what is managed or checked, or which nodes can run it."""
     return (
         old is None
         or not same_parts(old, new)
-        or new.resources.check not in ("", old.resources.check)
-        or new.follow not in ("", old.follow)
+        or has_new_check(old, new)
         or (old.allow, old.terms.watchdog_s) != (new.allow, new.terms.watchdog_s)
         or old.fencing != new.fencing
         or set(old.payloads) != set(new.payloads)

@@ -48,6 +48,8 @@ class CommandFailure(str):
     """The result of a command that has failed. Its output may hold secrets, so it is not part of the text."""
 
     output = ""
+    status: int | None = None
+    """None if it has not ended by itself."""
 
 
 NOT_TRIED: Final = NoVerdict("this host is too short of tasks, memory or file descriptors to run the check")
@@ -75,10 +77,11 @@ async def check(url: str, supervision: Supervision, environment: Mapping[str, st
     if not supervision.check_command:
         return ""
     output = bytearray()
-    cause = await _check_command(supervision, environment, output)
+    cause, status = await _check_command(supervision, environment, output)
     if not cause or isinstance(cause, NoVerdict):
         return cause
     failure = CommandFailure(f"the check command failed: {cause}")
+    failure.status = status
     failure.output = output.decode(errors="replace").strip()
     if failure.output:
         _log_once(environment.get("TOTEMD_SERVICE", "service"), failure.output, trio.current_time() // LOG_REPEAT_S)
@@ -173,19 +176,24 @@ def _tls_context() -> "ssl.SSLContext":
     return context
 
 
-async def _check_command(supervision: Supervision, environment: Mapping[str, str], output: bytearray) -> str:
+async def _check_command(
+    supervision: Supervision, environment: Mapping[str, str], output: bytearray
+) -> tuple[str, int | None]:
+    """Return why the command has failed, or "", and its exit status."""
     try:
         status = await run_command(supervision.check_command, environment, supervision.check_timeout_s, output)
         # The shell may have got the last task, and failed to fork.
         if status != 0 and not await _launch(partial(has_free_tasks, _PIPELINE_TASKS)):
-            return NOT_TRIED
+            return NOT_TRIED, None
     except (OSError, ValueError, MemoryError) as error:
-        return NOT_TRIED if SHORTAGES.explain(error) else f"cannot run it: {_describe(error)}"
+        cause = NOT_TRIED if SHORTAGES.explain(error) else f"cannot run it: {_describe(error)}"
+        return cause, None
     if status == 0:
-        return ""
+        return "", status
     if status is None:
-        return f"it did not end within {supervision.check_timeout_s:g} s"
-    return f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+        return f"it did not end within {supervision.check_timeout_s:g} s", None
+    cause = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+    return cause, status
 
 
 async def _launch(function: Callable[[], T]) -> T:

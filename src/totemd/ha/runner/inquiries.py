@@ -35,6 +35,7 @@ from totemd.services.questions.topics import (
     TRY_GUESTS,
     UNIT_LOG,
     WANTED_FLAG,
+    Caller,
     TakenQuestion,
 )
 
@@ -119,7 +120,7 @@ class Inquiries:
             elif question.topic == RECEIVER:
                 data = encode(await self._carry_out(question))
             else:
-                data = await self._examine(question.topic, question.data)
+                data = await self._examine(question)
             await daemon.call(requests.question_answer(question.ident, data))
 
     async def _carry_out(self, question: TakenQuestion) -> Reply:
@@ -142,16 +143,21 @@ class Inquiries:
                 self._due.set()
                 await anyio.sleep(RETRY_S)
 
-    async def _examine(self, topic: str, question: bytes) -> bytes:
-        async with self._slots[topic]:
-            return await (self._look_up_log(question) if topic == UNIT_LOG else self._try_service(topic, question))
+    async def _examine(self, question: TakenQuestion) -> bytes:
+        async with self._slots[question.topic]:
+            if question.topic == UNIT_LOG:
+                return await self._look_up_log(question.data)
+            return await self._try_service(question)
 
-    async def _try_service(self, topic: str, question: bytes) -> bytes:
+    async def _try_service(self, question: TakenQuestion) -> bytes:
         try:
-            if topic == TRY_GUESTS:
-                inquiry = Inquiry(question.decode(), self._stored(question.decode()))
+            if question.topic == TRY_GUESTS:
+                name = question.data.decode()
+                inquiry = Inquiry(name, self._stored(name))
             else:
-                inquiry = decode(Inquiry, question)
+                # Only the daemon knows who asks, whatever the question says.
+                is_from_root = question.caller == Caller(question.caller.nodeid)
+                inquiry = replace(decode(Inquiry, question.data), is_from_root=is_from_root)
             limit_s = ASSESS_S + time_for_agents_s(inquiry.definition.resources.units)
             cause = f"it took more than {limit_s:g} s"
             with anyio.move_on_after(limit_s):

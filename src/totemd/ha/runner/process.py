@@ -40,7 +40,7 @@ from totemd.ha.fencing.agent import call_stored
 from totemd.ha.host_files import HOST_ID as HOST_ID
 from totemd.ha.logs import bounded
 from totemd.ha.node_names import NodeNames
-from totemd.ha.runner import review
+from totemd.ha.runner import review, trials
 from totemd.ha.runner.activation.presence import Leftover, read_leftovers
 from totemd.ha.runner.activation.timers import SharedStamps
 from totemd.ha.runner.addresses import Network
@@ -371,9 +371,6 @@ class RunnerProcess:
             units = Assessment(problem=f"cannot examine the units: {error}")
         addresses = await self._network.assess(resources.addresses, resources.interface, known)
         watchdog = self._watchdog.problem() if definition.terms.watchdog_s else ""
-        objections = units.objections + addresses.objections
-        if name in self._workloads and (failure := await self._workloads[name].try_check(definition)):
-            objections += (f"the running service would fail, because {failure}",)
         if (workload := self._workloads.get(name)) and workload.resources.units == resources.units:
             guests = workload.guests
             warnings = as_caveats(await guests.look(afresh=True))
@@ -391,17 +388,16 @@ class RunnerProcess:
             )
         else:
             units = replace(units, warnings=units.warnings + await review.guest_clashes(name, definition, units))
-        check_failure = ""
-        if definition.followed_url and (not definition.allow or self._me.nodeid in definition.allow):
-            objection, check_failure = await review.try_followed_check(definition)
-            objections += (objection,) if objection else ()
-        return replace(
+        answer = replace(
             units,
             problem=units.problem or addresses.problem or watchdog or self._deadman.problem,
-            objections=objections,
-            check_failure=check_failure,
+            objections=units.objections + addresses.objections,
             warnings=units.warnings + addresses.warnings,
         )
+        if definition.allow and self._me.nodeid not in definition.allow:
+            return answer
+        environment = workload.environment_for(definition) if workload else None
+        return await trials.with_trials(answer, inquiry, current.definition if current else None, environment)
 
     async def _obey(self, order: Order) -> Reply:
         workload = self._workloads.get(order.service)

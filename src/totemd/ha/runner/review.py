@@ -3,13 +3,12 @@
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
-from urllib.parse import urlsplit
 
 import trio
 
 from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition, bar_among
-from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervision
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.observation import Observation, combine
@@ -19,7 +18,6 @@ from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, UNSTARTABLE
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
-from totemd.ha.runner.checks import check
 from totemd.ha.runner.guests.qemu import lookout
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
@@ -33,7 +31,6 @@ from totemd.releases import WITNESS_ID, ClusterVersion, Release
 
 PROBE_S: Final = 20.0
 TRIAL_S: Final = 5.0
-"""The longest timeout of a followed check during an inquiry."""
 CONFIRMS_SINCE: Final = Release(0, 6)
 """The first release whose owners confirm payloads (OWN-42)."""
 
@@ -211,14 +208,3 @@ async def _dependents(inventory: Inventory, members: Collection[Unit]) -> list[U
             found.append(await inventory.describe(name))
             names.extend(found[-1].dependents)
     return found
-
-
-async def try_followed_check(definition: Definition) -> tuple[str, str]:
-    """Return an objection to the URL that a service is to follow, and why it fails here. Either may be empty."""
-    timeout_s = min(definition.supervision.check_timeout_s, TRIAL_S)
-    with trio.move_on_after(timeout_s), suppress(OSError, ValueError):
-        for *_, (found, *_) in await trio.socket.getaddrinfo((urlsplit(definition.follow).hostname or "").encode(), 0):
-            if (address := str(found).removeprefix("::ffff:")) in definition.resources.exclusive:
-                return ASKS_ITSELF.format(address=address), ""
-    # Not the command, because API tokens can ask too.
-    return "", await check(definition.follow, Supervision(check_timeout_s=timeout_s), {})

@@ -1,18 +1,17 @@
 """Starts, monitors and stops the systemd units and floating IP addresses of one highly available service."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from math import inf
 from typing import Final
 
 import trio
 
 from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.definitions import Definition, same_resources
 from totemd.ha.core.model.observation import CLEAR, Observation, present
 from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose
-from totemd.ha.runner import checks
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import OUTCOMES, PHASES, Parts, Phase
 from totemd.ha.runner.activation.presence import Leftover
@@ -219,15 +218,10 @@ class SystemdWorkload:
         self._follower.close()
         self._phase_scope.cancel()
 
-    async def try_check(self, definition: Definition) -> str:
-        """Return why the running service would fail the new URL check of an otherwise equal definition, or ""."""
-        url = definition.resources.check
-        is_new = url not in ("", self.definition.resources.check)
-        if is_new and self.state is State.RUNNING and replace(self.resources, check=url) == definition.resources:
-            # Not the command, because API tokens can ask too.
-            settings = replace(definition.supervision, check_command="")
-            return await checks.check(url, settings, self._parts.environment.variables)
-        return ""
+    def environment_for(self, definition: Definition) -> Mapping[str, str] | None:
+        """Return the variables of the health check if the service runs here, and `definition` would not restart it."""
+        is_kept = self.state is State.RUNNING and same_resources(self.resources, definition.resources)
+        return self._parts.environment.variables if is_kept else None
 
     def note_exit(self) -> None:
         """Take note that the runner has been told to exit."""

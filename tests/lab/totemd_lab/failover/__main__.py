@@ -17,6 +17,8 @@ and health must announce each boot. Each event gets a new guest, so a round goes
 With --latent, hosts get one or two faults that may show only at the next failover. What status, health and a dry run
 predict is compared with what a client gets after a power cut, a drain or a move, and all must be normal a minute after
 the faults have ended. Definitions also change during slow starts and stops.
+With --edits, a file of services is edited and applied, often with a mistake. After status 0, the hosts must have all
+its units and addresses ten seconds later. After status 1, nothing has changed, or the printed commands bring all back.
 """
 
 import argparse
@@ -35,6 +37,8 @@ from totemd_lab.booted import Image
 from totemd_lab.booted.hardware import REQUIREMENTS, can_limit
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import pressure, rounds
+from totemd_lab.failover.edits import rounds as edit_rounds
+from totemd_lab.failover.edits.files import EDITS
 from totemd_lab.failover.graphs import SHAPES
 from totemd_lab.failover.host_tools import rounds as tool_rounds
 from totemd_lab.failover.host_tools.disk import build_disk
@@ -90,6 +94,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--migration", nargs="*", metavar="CASE", help=migration_rounds.HELP)
     parser.add_argument("--day-two", nargs="*", metavar="CASE", help=day_two.HELP)
     parser.add_argument("--latent", nargs="*", metavar="FAULT", help=latent_rounds.HELP)
+    parser.add_argument("--edits", nargs="*", choices=EDITS, metavar="EDIT", help=edit_rounds.HELP)
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("needs root")
@@ -98,6 +103,10 @@ def _parse() -> argparse.Namespace:
         return arguments
     if arguments.day_two is not None:
         _check_migration(parser, arguments, "day_two", day_two.select)
+        return arguments
+    if arguments.edits is not None:
+        if _given(parser, arguments) - {"edits", "seconds", "seed", "release", "repeat"}:
+            parser.error("--edits takes only --seconds, --seed, --release and --repeat")
         return arguments
     if arguments.latent is not None:
         _check_latent(parser, arguments)
@@ -176,6 +185,12 @@ def _play_latent(
     return latent_rounds.play(drawn, image, tally, deadline)
 
 
+def _play_edits(
+    arguments: argparse.Namespace, image: Image, tally: edit_rounds.Tally, seed: int, deadline: float
+) -> int:
+    return edit_rounds.play(seed, edit_rounds.draw(seed, arguments.edits * arguments.repeat), image, tally, deadline)
+
+
 def _play_with_tools(arguments: argparse.Namespace, disk: Path, tally: Tally, seed: int, deadline: float) -> int:
     drawn = tool_rounds.draw(seed, arguments.host_tools, arguments.event * arguments.repeat)
     return tool_rounds.play(drawn, disk, tally, deadline)
@@ -208,6 +223,9 @@ def main() -> int:
         elif arguments.day_two is not None:
             figures = day_two.Tally()
             play = partial(_play_day_two, arguments, snapshot(stack, arguments.release), figures)
+        elif arguments.edits is not None:
+            figures = edit_rounds.Tally()
+            play = partial(_play_edits, arguments, snapshot(stack, arguments.release), figures)
         elif arguments.latent is not None:
             figures = latent_judge.Tally()
             play = partial(_play_latent, arguments, snapshot(stack, arguments.release), figures)

@@ -41,6 +41,10 @@ class Inquiry:
     definition: Definition
     beside: tuple[Neighbour, ...] = ()
     """Release 0.4.0 ignores these."""
+    tries_command: bool = False
+    """Whether the nodes are to run the check command once. Release 0.5.0 never does."""
+    is_from_root: bool = False
+    """Whether no API token asks. The runner sets it."""
 
     def validate(self) -> None:
         """Raise InvalidDocument if the name is not allowed."""
@@ -103,7 +107,7 @@ class Assessment:
     running: bool = False
     """Whether a unit that does the service's work is active, as opposed to only a mount or a wrapper."""
     check_failure: str = ""
-    """Why the URL that the service is to follow fails here."""
+    """Why the check that the service is to follow fails here."""
     qemu_version: tuple[int, ...] = ()
     """As in `Exposure`, if the service exists."""
     power_fenced: bool = False
@@ -127,3 +131,9 @@ class Assessment:
     """The running containers and guests that totemd stops unless this node owns the service, each as KIND:NAME."""
     barring_payloads: tuple[str, ...] = ()
     """Those that only fit what the units seem to start. They are never stopped, but bar a start on other nodes."""
+    followed_mistake: str = ""
+    """Why the followed check cannot be run here at all."""
+    health_mistake: str = ""
+    """The same for a new health check."""
+    has_tried_checks: bool = False
+    """Whether no trial was left out or cut short. Release 0.5.0 tries only URLs, and never sets this."""

@@ -1,0 +1,203 @@
+"""Judges new definitions by the services before and after them, and says how to go back. No IO."""
+
+from collections.abc import Collection, Iterator, Mapping
+from enum import Enum, auto
+from typing import Final
+
+from totemd.client.errors import Refused
+from totemd.ha.admin.order import dependents_first, holdup
+from totemd.ha.admin.requests import summary
+from totemd.ha.core.local.check_times import detection_s
+from totemd.ha.core.model.definitions import Definition, same_resources
+from totemd.ha.core.model.paths import OWNERS
+from totemd.ha.service_file.writing import export
+from totemd.ha.status import View, failure_logs
+from totemd.ids import NodeId
+from totemd.naming import abbreviated
+from totemd.ownership.states import State
+
+NEW_UNITS_S: Final = 1.5
+"""How long the units of a service that did not run must last."""
+RESTARTED_UNITS_S: Final = 3.0
+"""The same for a service that ran, and so has more to lose."""
+REPORT_S: Final = 0.5
+"""The time from a node's verdict until it shows in the shared files."""
+DOWN_S: Final = 3.0
+"""A service that is down for less may be between two steps of its recovery."""
+WATCH_MAX_S = 12.0
+"""This covers a check with the default times that hangs."""
+
+
+def has_run(view: View, name: str, definition: Definition) -> bool:
+    """Return whether the service runs in `view`, or gets a unit or address from one that does."""
+    users = {name, *map(view.snapshot.user_of, definition.resources.exclusive)}
+    return any(view.placement(user).standing.runs for user in users if user in view.snapshot.definitions)
+
+
+class _Course(Enum):
+    UP = auto()
+    UNDER_WAY = auto()
+    DOWN = auto()
+    """It does not run, and nothing but a check or an administrator would change that."""
+    FAILED = auto()
+
+
+class Watch:
+    """Follows the services after those in `changed` have got new definitions. `before` precedes the change."""
+
+    def __init__(self, before: View, changed: Collection[str]) -> None:
+        self._before = before
+        self._changed = frozenset(changed)
+        self._marks: dict[str, object] | None = None
+        self._steady_since = 0.0
+        self._down_since: dict[str, float] = {}
+
+    def pending(self, view: View, now: float) -> str:
+        """Return why it is too early to call the change harmless, or "". Raise Refused if it has done harm."""
+        courses = {name: self._course(view, name) for name in view.snapshot.definitions if self._is_due(view, name)}
+        down = [name for name, course in courses.items() if course is _Course.DOWN]
+        self._down_since = {name: self._down_since.get(name, now) for name in down}
+        is_lasting = any(now - self._down_since[name] >= _recovery_s(view, name) for name in down)
+        failed = [name for name, course in courses.items() if course is _Course.FAILED]
+        if failed or is_lasting:
+            raise Refused("failed", "\n".join(self._harm(view, sorted(failed + down))))
+
+        marks = {name: self._mark(view, name) for name in courses}
+        unsettled = [name for name, course in courses.items() if course is not _Course.UP]
+        if unsettled or marks != self._marks:
+            self._marks = marks
+            self._steady_since = now
+        if unsettled:
+            return summary(view.service(unsettled[0]))
+        periods = {name: min(period_s, WATCH_MAX_S) for name, period_s in self._periods(view, courses).items()}
+        young = sorted(name for name, period_s in periods.items() if now - self._steady_since < period_s)
+        return f"watching whether {abbreviated(young)} will keep running" if young else ""
+
+    def _is_due(self, view: View, name: str) -> bool:
+        """Return whether the service has to run."""
+        definition = view.snapshot.definitions[name]
+        if not definition.started:
+            return False
+        if name not in self._changed:
+            # After another administrator's request, it is that one's concern.
+            old = self._before.snapshot.definitions.get(name)
+            return old is not None and old.request == definition.request and self._before.placement(name).standing.runs
+        # A new service may well be defined before what it needs.
+        return has_run(self._before, name, definition) or not _lacks_prerequisite(view, name)
+
+    def _course(self, view: View, name: str) -> _Course:
+        placement = view.placement(name)
+        standing = placement.standing
+        if standing.runs:
+            # An owner goes on while its followed check has no result, and until it has acted on a failure.
+            report = placement.sightings.fitness.get(standing.owner)
+            is_leaving = report is not None and report.check_fails and not view.in_maintenance(name)
+            return _Course.UNDER_WAY if is_leaving else _Course.UP
+        if _lacks_prerequisite(view, name):
+            return _Course.DOWN
+        state, _ = view.state(name)
+        if state in (State.FAILED, State.BLOCKED, State.LOST):
+            return _Course.FAILED
+        is_paused = state is State.WAITING and standing.is_held
+        had_failed = 0 if name in self._changed else _failures(self._before, name)
+        return _Course.DOWN if is_paused or _failures(view, name) > had_failed else _Course.UNDER_WAY
+
+    def _mark(self, view: View, name: str) -> object:
+        """Return a value that also changes if the service has failed and recovered between two views."""
+        version = view.snapshot.versions.get(f"{OWNERS}/{name}") if name in self._changed else None
+        return view.placement(name).standing.owner, _failures(view, name), version
+
+    def _periods(self, view: View, names: Collection[str]) -> dict[str, float]:
+        """Return how long each service must run before harm to it would have shown."""
+        has_taken_away = any(self._is_disturbed(view, name) for name in self._before.snapshot.definitions)
+        periods = {}
+        for name in names:
+            period_s = self._own_period_s(view, name) if name in self._changed else 0.0
+            if has_taken_away and self._before.held(name) and not self._is_disturbed(view, name):
+                # Nobody tells us what a check depends on. One that asks an address which has gone hangs.
+                period_s = max(period_s, _detection_s(view.snapshot.definitions[name], hangs=True), NEW_UNITS_S)
+            periods[name] = period_s
+        return periods
+
+    def _own_period_s(self, view: View, name: str) -> float:
+        old = self._before.snapshot.definitions.get(name)
+        new = view.snapshot.definitions[name]
+        is_started = old is None or not self._before.placement(name).standing.runs or self._is_disturbed(view, name)
+        period_s = 0.0
+        if is_started and new.resources.units:
+            period_s = RESTARTED_UNITS_S if has_run(self._before, name, new) else NEW_UNITS_S
+        if old is None or is_started or _checking(old) != _checking(new):
+            is_stricter = old is not None and new.supervision.check_timeout_s < old.supervision.check_timeout_s
+            period_s = max(period_s, _detection_s(new, hangs=is_stricter))
+        return period_s
+
+    def _is_disturbed(self, view: View, name: str) -> bool:
+        """Return whether the service ran, and has been removed, restarted or moved since."""
+        old = self._before.snapshot.definitions.get(name)
+        if old is None or not self._before.placement(name).standing.runs:
+            return False
+        new = view.snapshot.definitions.get(name)
+        if new is None:
+            return True
+        has_moved = view.placement(name).standing.owner != self._before.placement(name).standing.owner
+        return has_moved or not same_resources(old.resources, new.resources)
+
+    def _harm(self, view: View, names: Collection[str]) -> Iterator[str]:
+        for name in names:
+            service = view.service(name)
+            had_run = has_run(self._before, name, view.snapshot.definitions[name])
+            yield f"{name} ran before the change, but now {summary(service)}" if had_run else summary(service)
+            yield from failure_logs(service.nodes)
+
+
+def _lacks_prerequisite(view: View, name: str) -> bool:
+    if view.placement(name).standing.runs:
+        return False
+    return view.awaits_check(name) or bool(holdup(view, view.snapshot.definitions[name]))
+
+
+def _failures(view: View, name: str) -> int:
+    return sum(report.failures for report in view.placement(name).sightings.fitness.values())
+
+
+def _checking(definition: Definition) -> object:
+    settings = definition.supervision
+    times = settings.check_interval_s, settings.check_timeout_s, settings.check_failures
+    return definition.resources.check, definition.follow, settings.check_command, times
+
+
+def _detection_s(definition: Definition, *, hangs: bool) -> float:
+    """Return how long it takes to learn of a check that passes once more, and then fails; 0 without a check."""
+    if not (definition.has_health_check or definition.follow):
+        return 0.0
+    failing_s = detection_s(definition, is_followed=not definition.has_health_check, hangs=hangs)
+    return definition.supervision.check_interval_s + failing_s + REPORT_S
+
+
+def _recovery_s(view: View, name: str) -> float:
+    """Return how long a service may be down although its cause has just ended."""
+    return DOWN_S + min(view.snapshot.definitions[name].supervision.check_interval_s, WATCH_MAX_S)
+
+
+def way_back(
+    before: View, after: View, changed: Collection[str], removed: Collection[str], node_names: Mapping[NodeId, str]
+) -> str:
+    """Return the shell commands that undo a change. `after` has its definitions."""
+    old = {name: one for name, one in before.snapshot.definitions.items() if one.started or name not in removed}
+    new = after.snapshot.definitions
+    added = {name for name in changed if name in new and name not in old}
+    restored = {name: old[name] for name in (*changed, *removed) if name in old}
+    if any(added.intersection(one.after) for name, one in new.items() if name not in added):
+        # Neither step could come first, so it takes one transaction.
+        return _applying(old, node_names, " --prune")
+    commands = []
+    for name in dependents_first(after, sorted(added)):
+        commands += [f"totemctl service stop {name}", f"totemctl service remove {name}"]
+    if restored:
+        commands.append(_applying(restored, node_names, ""))
+    return "\n".join(commands)
+
+
+def _applying(definitions: Mapping[str, Definition], node_names: Mapping[NodeId, str], options: str) -> str:
+    lines = filter(None, export(definitions, node_names).splitlines())
+    return "\n".join([f"totemctl service apply{options} - <<'END'", *lines, "END"])

@@ -1,0 +1,138 @@
+"""Tries the checks of a proposed definition once, for an inquiry."""
+
+import shlex
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+from urllib.parse import urlsplit
+
+import trio
+
+from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervision
+from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.runner.checks import CommandFailure, NoVerdict, check, run_command
+from totemd.record import record, replace
+
+TRIAL_S: Final = 8.0
+"""The longest timeout of a check during an inquiry. A URL and a command in a row must fit into `ASSESS_S`."""
+OUTPUT_MAX: Final = 200
+
+_CANNOT_RUN: Final = {126: "a program is not executable", 127: "a program or its interpreter was not found"}
+_MISUSE: Final = 2
+"""The shell's status for a syntax error. Many programs use it for a verdict."""
+
+
+@record
+class Trial:
+    """One attempt at a check. Without `failure` and `mistake`, it has passed, unless it is undecided."""
+
+    failure: str = ""
+    mistake: str = ""
+    """Why it could not be run at all."""
+    is_undecided: bool = False
+
+
+async def with_trials(
+    found: Assessment, inquiry: Inquiry, stored: Definition | None, environment: Mapping[str, str] | None
+) -> Assessment:
+    """Add what the proposed checks say on this node, which must be an allowed one.
+
+    `environment` is that of the service if it runs here, and the change would not restart it.
+    """
+    definition = inquiry.definition
+    command = _permitted_command(inquiry, stored)
+    variables = {"TOTEMD_SERVICE": inquiry.name}
+    url = definition.resources.check
+    objections = []
+    followed = Trial()
+    health = Trial()
+
+    async def try_followed() -> None:
+        nonlocal followed
+        if objection := await _asks_itself(definition):
+            objections.append(objection)
+        else:
+            followed = await _try(inquiry, definition.followed_url, command, variables)
+
+    async with trio.open_nursery() as nursery:
+        if definition.follow:
+            nursery.start_soon(try_followed)
+        health_command = command if definition.health_command else ""
+        is_same = stored and (stored.resources.check, stored.health_command) == (url, definition.health_command)
+        if not is_same and environment is not None:
+            health = await _try(inquiry, url, health_command, environment)
+            if health.failure and not health.mistake:
+                objections.append(f"the running service would fail, because {health.failure}")
+        elif not is_same:
+            # Without the service, only a mistake means something.
+            health = await _try(inquiry, "", health_command, variables)
+            health = Trial(mistake=await _unknown_host(url) or health.mistake)
+
+    is_withheld = command != definition.supervision.check_command
+    if health.failure and health.mistake and not inquiry.tries_command:
+        # The commands of release 0.5.0 read only the objections.
+        objections.append(f"the running service would fail, because {health.failure}")
+    return replace(
+        found,
+        objections=(*found.objections, *objections),
+        check_failure=followed.failure,
+        followed_mistake=followed.mistake,
+        health_mistake=health.mistake,
+        has_tried_checks=not (is_withheld or followed.is_undecided or health.is_undecided),
+    )
+
+
+def _permitted_command(inquiry: Inquiry, stored: Definition | None) -> str:
+    """Return the command to try. It runs as root, so a token gets only the one that root has given this service."""
+    command = inquiry.definition.supervision.check_command
+    is_stored = stored is not None and stored.supervision.check_command == command
+    return command if inquiry.tries_command and (inquiry.is_from_root or is_stored) else ""
+
+
+async def _try(inquiry: Inquiry, url: str, command: str, environment: Mapping[str, str]) -> Trial:
+    allowed_s = inquiry.definition.supervision.check_timeout_s
+    timeout_s = min(allowed_s, TRIAL_S)
+    began = trio.current_time()
+    failure = await check(url, Supervision(check_command=command, check_timeout_s=timeout_s), environment)
+    is_cut_short = failure and timeout_s < allowed_s and trio.current_time() - began >= timeout_s
+    if isinstance(failure, NoVerdict) or is_cut_short:
+        return Trial(is_undecided=True)
+    if not isinstance(failure, CommandFailure):
+        return Trial(failure, await _unknown_host(url) if failure else "")
+    mistake = _CANNOT_RUN.get(failure.status or 0, "")
+    if failure.status == _MISUSE and await _has_syntax_error(command):
+        mistake = "it has a syntax error"
+    # The output may hold secrets.
+    if mistake and failure.output and inquiry.is_from_root:
+        mistake += f" ({failure.output.splitlines()[-1][-OUTPUT_MAX:]})"
+    return Trial(str(failure), mistake)
+
+
+async def _has_syntax_error(command: str) -> bool:
+    with suppress(OSError):
+        return await run_command(f"/bin/sh -n -c -- {shlex.quote(command)}", {}, TRIAL_S, bytearray()) == _MISUSE
+    return False
+
+
+async def _addresses(url: str) -> list[str] | None:
+    """Return the addresses of a URL's host, or None if the lookup has no result."""
+    with trio.move_on_after(TRIAL_S / 2), suppress(OSError):
+        try:
+            found = await trio.socket.getaddrinfo((urlsplit(url).hostname or "").encode(), 0)
+        except (trio.socket.gaierror, ValueError):
+            return []
+        return [str(address[0]).removeprefix("::ffff:") for *_, address in found]
+    return None
+
+
+async def _unknown_host(url: str) -> str:
+    is_unknown = url and await _addresses(url) == []
+    return f"the host of {url} cannot be resolved" if is_unknown else ""
+
+
+async def _asks_itself(definition: Definition) -> str:
+    addresses = await _addresses(definition.followed_url) if definition.followed_url else None
+    for address in addresses or ():
+        if address in definition.resources.exclusive:
+            return ASKS_ITSELF.format(address=address)
+    return ""

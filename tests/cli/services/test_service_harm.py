@@ -1,0 +1,156 @@
+"""`service add`, `set` and `apply` try new checks first, watch the result, and say how to go back."""
+
+import json
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from totemd.client import api_tokens, blocking, requests
+from totemd.documents import decode, encode
+from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.settings import BLANK, with_values
+from totemd.ownership.states import State
+from totemd.services.questions.topics import ASSESS
+from totemd_lab.loopback import retry_until
+
+pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long]
+
+VIP = "service add vip --address 192.0.2.10/24"
+
+
+@pytest.fixture(autouse=True)
+def watching(site, monkeypatch):
+    monkeypatch.setattr(site, "watches", True)
+
+
+def everywhere(site, fault):
+    for host in site.hosts:
+        host.faults.add(fault)
+
+
+def cure(site):
+    for host in site.hosts:
+        host.faults.clear()
+
+
+def preview(site, line):
+    return json.loads(site.ctl(f"{line} --dry-run --force --json").out)["preview"]
+
+
+def follow_advice(site, error, tmp_path):
+    """Run the commands of an error, with each here-document as a file."""
+    commands = re.findall(r"^totemctl (service .*?)(?:- <<'END'\n((?s:.*?))^END)?$", error, re.MULTILINE)
+    assert commands
+    for command, text in commands:
+        (tmp_path / "back.toml").write_text(text)
+        site.ctl(f"{command}{tmp_path}/back.toml" if text else command)
+
+
+@pytest.mark.parametrize("option", ["--follow", "--check-command"])
+@pytest.mark.parametrize("command", ["'pidoff haproxy'", "false"])
+def test_a_check_that_would_end_a_running_service_is_refused(site, option, command):
+    everywhere(site, "tries")
+    site.ctl(VIP)
+    before = site.services()["vip"]
+    site.ctl(f"service set vip {option} {command}", 1)
+    assert site.services()["vip"] == before
+
+
+@pytest.mark.parametrize("option", ["--follow", "--check-command"])
+def test_a_mistake_is_a_warning_for_a_new_service_and_a_verdict_is_not(site, option):
+    everywhere(site, "tries")
+    found = preview(site, f"{VIP} {option} 'pidoff haproxy'")
+    assert (len(found["check_warnings"]), found["refusals"]) == (1, [])
+    found = preview(site, f"{VIP} {option} false")
+    assert (found["check_warnings"], found["refusals"]) == ([], [])
+
+
+def test_a_standby_may_lack_a_program_that_is_on_the_mount_of_the_service(site):
+    site.ctl("service add web --unit srv.mount --prefer hake")
+    site.ling.faults.add("tries")
+    assert not preview(site, "service set web --check-command /srv/no/check")["refusals"]
+    site.hake.faults.add("tries")
+    assert preview(site, "service set web --check-command /srv/no/check")["refusals"]
+
+
+def test_a_runner_that_cannot_try_a_command_is_named(site):
+    site.ctl(VIP)
+    site.ling.faults.add("old")
+    found = preview(site, "service set vip --follow true")
+    (warning,) = found["check_warnings"]
+    assert "ling" in warning
+    assert not found["refusals"]
+
+
+def test_a_token_cannot_claim_to_be_root(site, tmp_path):
+    everywhere(site, "tries")
+    definition = with_values(BLANK, {"units": ("a.service",), "check_command": f"touch {tmp_path}/ran"})
+    question = requests.ask(ASSESS, encode(Inquiry("web", definition, (), True, True)), None, 30)
+    with blocking.connect(site.hake.node.socket) as client:
+        client.call(api_tokens.authenticate(client.call(api_tokens.token_create("trial", "admin"))))
+        assert [decode(Assessment, one.data).has_tried_checks for one in client.call(question)] == [False] * 3
+    assert not (tmp_path / "ran").exists()
+    with blocking.connect(site.hake.node.socket) as client:
+        client.call(question)
+    assert (tmp_path / "ran").exists()
+
+
+def test_a_forced_change_that_takes_an_address_away_fails_and_can_be_undone(site, tmp_path):
+    site.ctl(VIP)
+    before = site.ctl("service export").out
+    everywhere(site, "replica")
+    error = site.ctl("service set vip --follow tcp://localhost:1 --force", 1).err
+    follow_advice(site, error, tmp_path)
+    assert site.ctl("service export").out == before
+    assert site.services()["vip"]["state"] == "running"
+
+
+def test_a_new_service_may_await_its_check(site):
+    everywhere(site, "replica")
+    site.ctl(f"{VIP} --follow tcp://localhost:1")
+
+
+def when_running(site, name, act, line):
+    """Run a command that must fail, and call `act` as soon as the status has shown that it has taken effect."""
+
+    def has_started():
+        return any(name in host.workloads and host.workloads[name].state is State.RUNNING for host in site.hosts)
+
+    with ThreadPoolExecutor() as pool:
+        done = pool.submit(site.ctl, line, 1)
+        retry_until("the start", has_started)
+        time.sleep(0.5)
+        act()
+        return done.result().err
+
+
+def test_a_unit_that_ends_after_half_a_second_has_failed(site, tmp_path):
+    error = when_running(site, "web", lambda: everywhere(site, "crashes"), "service add web --unit nginx")
+    follow_advice(site, error, tmp_path)
+    assert not site.services()
+
+
+def test_an_unchanged_follower_counts(site, tmp_path):
+    site.ctl(f"{VIP} --follow tcp://localhost:1")
+    error = when_running(site, "web", lambda: everywhere(site, "replica"), "service add web --unit nginx")
+    assert "vip" in error
+    cure(site)
+    follow_advice(site, error, tmp_path)
+    assert list(site.services()) == ["vip"]
+
+
+def test_a_harmless_setting_and_no_wait_are_not_watched(site):
+    assert "watching" in site.ctl("service add web --unit nginx").err
+    assert "watching" not in site.ctl("service set web --restart-wait 5").err
+    assert "watching" not in site.ctl("service set web --unit apache2 --no-wait").err
+
+
+def test_a_unit_that_leaves_a_service_gets_the_warning_of_a_removal(site):
+    site.ctl("service add web --unit nginx --unit php")
+    warnings = json.loads(site.ctl("service set web --unit nginx --unit ruby --json").out)["warnings"]
+    (warning,) = (text for text in warnings if "php.service" in text)
+    assert "nginx" not in warning
+    site.ctl("service stop web")
+    assert site.ctl("service remove web").out.splitlines()[-1] in warning

@@ -1,0 +1,1 @@
+"""Generated edits of a file of services, with typos."""
