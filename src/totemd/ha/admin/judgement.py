@@ -190,9 +190,7 @@ def way_back(
     if any(added.intersection(one.after) for name, one in new.items() if name not in added):
         # Neither step could come first, so it takes one transaction.
         return _applying(old, node_names, " --prune")
-    commands = []
-    for name in dependents_first(after, sorted(added)):
-        commands += [f"totemctl service stop {name}", f"totemctl service remove {name}"]
+    commands = [f"totemctl service remove {name}" for name in dependents_first(after, sorted(added))]
     if restored:
         commands.append(_applying(restored, node_names, ""))
     return "\n".join(commands)
