@@ -55,6 +55,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "payloads",
     "ran_with",
     "stall_timeout_s",
+    "stopped_for_handover",
     "unfenced_disk",
     "unloadable_runs",
     "was_present",

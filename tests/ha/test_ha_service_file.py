@@ -105,8 +105,15 @@ class Cluster:
     def apply(self, text, meanwhile=lambda: None, **options):
         """Return the effect on each service that differs."""
         file = with_node_ids(self.view(), parse(decode_text(text.encode(), "f"), "f"))
-        self.plan, _ = submit_file(self, FileProposal(file, **options), self._ask, lambda _: meanwhile())
+        self.plan, _ = submit_file(self, FileProposal(file, **options), self._ask, lambda _: meanwhile(), self.wait)
         return {difference.name: difference.effect for difference in self.plan.differences({})}
+
+    def wait(self, pending):
+        """Let the owners release the services that are to stop."""
+        for name, definition in self.definitions.items():
+            if not definition.started:
+                self.documents.pop(f"{OWNERS}/{name}", None)
+        assert not pending(self.view())
 
     def refuses(self, text, message, **options):
         count = len(self.transactions)
@@ -271,9 +278,9 @@ def test_a_service_that_no_allowed_node_can_run_stops(cluster, problem, line):
 def test_a_rename_without_prune_gets_advice_that_works(cluster):
     renamed = WEB.replace("service.web", "service.www")
     cluster.define("web", on=1)
-    cluster.refuses(renamed, "line 2: .*not in the file.*`totemctl service stop web`, and apply with --prune")
-    cluster.define("web", started=False)
-    assert cluster.apply(renamed, prune=True) == {"www": "start", "web": "none"}
+    cluster.refuses(renamed, "line 2: .*not in the file.*with --prune")
+    cluster.version = "0.6.0"
+    assert cluster.apply(renamed, prune=True) == {"www": "start", "web": "stop"}
 
 
 def test_live_state_stays(cluster):
@@ -298,7 +305,7 @@ def test_a_disk_needs_fencing_or_an_acknowledgement(cluster):
         assert not cluster.apply(text + line)
 
 
-def test_a_part_passes_only_from_a_stopped_service(cluster):
+def test_beside_an_older_release_a_part_passes_only_from_a_stopped_service(cluster):
     swap = '[service.web]\nunit = "db"\n[service.db]\nunit = "web"'
     cluster.define("web", started=False)
     for state in ({"on": 1}, {}, {"on": 1, "started": False}):
@@ -324,16 +331,15 @@ def test_a_payload_is_named_without_a_restart_once_all_nodes_obey_it(cluster):
     ("first", "second"),
     [("docker:a", "docker:a"), ("compose:a", "compose:a/db"), ("compose:a/db", "compose:a")],
 )
-def test_a_payload_belongs_to_one_service_and_passes_only_from_a_stopped_one(first, second):
+def test_a_payload_belongs_to_one_service_and_passes_once_that_has_stopped(first, second):
     cluster = Cluster("0.6.0")
     both = f'{DB}payload = "{first}"\n{WEB}payload = "{second}"'
     passed = f'{DB}{WEB}payload = "{second}"'
     cluster.refuses(both, "belongs to service db", force=True)
     cluster.define("db", on=1, payloads=(first,))
     cluster.refuses(both, "service web: .*belongs to service db", force=True)
-    cluster.refuses(passed, "service stop db", force=True)
-    cluster.define("db", started=False, payloads=(first,))
-    assert cluster.apply(passed) == {"db": "none", "web": "start"}
+    assert cluster.apply(passed) == {"db": "restart", "web": "start"}
+    assert [len(writes) for writes in cluster.transactions] == [1, 2]
     # A definition that was written by hand is not obeyed.
     cluster.define("worker", payloads=(first,))
     assert list(cluster.view().snapshot.invalid) == [f"{DEFINITIONS}/worker"]

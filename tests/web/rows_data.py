@@ -224,6 +224,7 @@ SERVICES = (
     ("put_service", f"{ADD} --dry-run", f"PUT {APP}?dry_run=true", SETTINGS, service(defined=False), IS_GONE),
     ("apply_services", "service apply {file}", "POST /service-file", TOML, with_file(TOML, service(defined=False)), runs_on("ling"), "there is no quorum"),
     ("apply_services", "service apply {file} --dry-run", "POST /service-file?dry_run=true", TOML, with_file(TOML, service(defined=False)), IS_GONE),
+    ("rename_service", "service rename app other", f"POST {APP}/rename", {"new_name": "other"}, RUNNING, IS_GONE),
     ("set_service", "service set app --check-failures 7", f"PATCH {APP}", {"check_failures": 7}, RUNNING, holds(lambda _, app, v: app.definition.supervision.check_failures == 7), "there is no quorum"),
     ("start_service", "service start app", f"POST {APP}/start", None, STOPPED, runs_on("hake")),
     ("stop_service", "service stop app", f"POST {APP}/stop", None, RUNNING, holds(lambda _, app, v: app.state == "stopped")),
@@ -252,6 +253,8 @@ WARNINGS = (
 
 REFUSALS = (
     ("apply_services", "admin", "service apply {file} --prune", "POST /service-file?prune=true", OTHER_TOML, with_file(OTHER_TOML, FROZEN), (1, 422, "cannot remove app")),
+    ("apply_services", "admin", f"service apply {{file}} --plan {'0' * 16}", f"POST /service-file?plan={'0' * 16}", TOML, with_file(TOML, service(defined=False)), (1, 412, "the plan is now")),
+    ("rename_service", "admin", "service rename app app", f"POST {APP}/rename", {"new_name": "app"}, RUNNING, (1, 409, "exists")),
     ("put_file", "operator", f"files put {RECORD} /dev/null", f"PUT /files{RECORD}", b"", RUNNING, LIVE),
     ("delete_file", "operator", "files rm -r /totemd-services", "DELETE /files/totemd-services?recursive=true", None, RUNNING, LIVE),
     ("restore_file", "admin", f"files restore --version {{old}} {RECORD}", f"POST /file-versions{RECORD}?version={{old}}", None, RUNNING, LIVE),

@@ -1,4 +1,4 @@
-"""The operations that export all services as a file, and apply such a file."""
+"""The operations that export services as a file, apply such a file, and rename a service."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -6,25 +6,35 @@ from typing import Annotated, Final, TypeAlias
 
 from totemd.admin import services
 from totemd.admin.errors import CommandError
-from totemd.admin.operation import Declaration, Field, operation
+from totemd.admin.operation import Declaration, Field, Name, operation
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.errors import OperatorError, printable
 from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import summary
-from totemd.ha.admin.file_plan import FilePlan, FileProposal, ServiceDifference
+from totemd.ha.admin.differences import DIGEST_LENGTH, ServiceDifference
+from totemd.ha.admin.file_plan import FilePlan, FileProposal
 from totemd.ha.admin.preview import Preview
-from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse
+from totemd.ha.admin.renaming import Renaming
+from totemd.ha.admin.requests import find_service
+from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse_all
 from totemd.ha.service_file.writing import export
+from totemd.ha.settings import BLANK
 from totemd.ha.status import Overview, View
 from totemd.ids import NodeId
 from totemd.ownership.states import State
 from totemd.record import record, replace
-from totemd.written import decode_text
 
 APPLY_S: Final = 900.0
 
 _Show: TypeAlias = Callable[[Sequence[ServiceDifference], Mapping[str, Preview]], None]
+_Shown: TypeAlias = Annotated[_Show, Field("Receives the differences before any change", local=True)]
+_Force: TypeAlias = Annotated[bool, Field("Go ahead although the nodes object, or none can run a service")]
+_DryRun: TypeAlias = Annotated[bool, Field("Only check, and return the differences")]
+_Plan: TypeAlias = Annotated[
+    str | None,
+    Field("The `plan` of a dry run. Any other plan changes nothing", pattern=f"^[0-9a-f]{{{DIGEST_LENGTH}}}$"),
+]
 
 
 @record
@@ -39,17 +49,21 @@ class AppliedServices:
     """What a file has changed, or would change in a dry run.
 
     `unlisted` names the services that stay although the file lacks them. `overview` is as for other changes.
+    `plan` is the digest of the differences.
     """
 
     changed: bool
     differences: tuple[ServiceDifference, ...]
     unlisted: tuple[str, ...]
     overview: Overview
+    plan: str
 
 
 @operation(Declaration("Export the services", "service export", route="GET /service-file", right="files_get"))
-def export_services(session: Session) -> ExportedServices:
-    """Get the settings of all services as TOML, without live state or the files of guests and agents."""
+def export_services(
+    session: Session, name: Annotated[str | None, Field("The only service to export", 1, 255)] = None
+) -> ExportedServices:
+    """Get the settings of all services, or of one, as TOML, without live state or the files of guests and agents."""
     if not session.store.status()["writable"]:
         session.warn("this node lacks quorum or writable shared files, so the settings may be out of date")
     else:
@@ -60,18 +74,21 @@ def export_services(session: Session) -> ExportedServices:
             if error.code != "access":
                 raise
     view = session.services.view()
-    for name in view.names:
-        if name not in view.snapshot.definitions:
+    definitions = {}
+    for exported in view.names if name is None else [name]:
+        service = find_service(view, exported)
+        if service.definition is None or exported not in view.snapshot.definitions:
             # --prune would remove a service that the file silently lacked.
-            raise CommandError(f"nothing was exported, because {summary(view.service(name))}", "invalid")
-    return ExportedServices(export(view.snapshot.definitions, node_names(view)))
+            raise CommandError(f"nothing was exported, because {summary(service)}", "invalid")
+        definitions[exported] = view.snapshot.definitions[exported]
+    return ExportedServices(export(definitions, node_names(view), is_excerpt=name is not None))
 
 
 @operation(
     Declaration(
         "Apply a file of services",
         "service apply FILE",
-        "Services whose units or addresses change are restarted.",
+        "Services whose units change, or that hand a part to another service, are restarted.",
         "POST /service-file",
         "service_change",
         "requested that a file of services be applied",
@@ -82,45 +99,88 @@ def apply_services(
     session: Session,
     body: bytes,
     prune: Annotated[bool, Field("Stop and remove the services that the file lacks")] = False,
-    force: Annotated[bool, Field("Go ahead although the nodes object, or none can run a service")] = False,
-    dry_run: Annotated[bool, Field("Only check the file, and return the differences")] = False,
+    force: _Force = False,
+    dry_run: _DryRun = False,
     wait_s: services.Wait = services.WAIT_S,
-    source: Annotated[str, Field("The file's name in errors", local=True)] = "the file",
-    show: Annotated[_Show, Field("Receives the differences before any change", local=True)] = lambda *_: None,
+    plan: _Plan = None,
+    source: Annotated[str, Field("The name of the file or files in errors", local=True)] = "the file",
+    files: Annotated[Mapping[str, bytes] | None, Field("Files by name, in place of the body", local=True)] = None,
+    show: _Shown = lambda *_: None,
 ) -> AppliedServices:
     """Add and change services as a TOML file says, in one transaction. Omitted settings get their defaults.
 
-    An error in the file names its line, and changes nothing. A stopped service stays stopped.
+    An error in the file names its line, and changes nothing. A stopped service stays stopped. A service that hands a
+    unit, address or payload to another is stopped first. Repeat a request that has not finished.
     """
     source = printable(source)
+    contents = {printable(path): data for path, data in (files or {source: body}).items()}
     try:
-        file = parse(decode_text(body, source), source)
+        file = parse_all(contents, source)
     except OperatorError as error:
         raise CommandError(f"nothing was changed:\n{error}", "invalid") from None
     before = session.services.view()
+    proposal = FileProposal(with_node_ids(before, file), prune, force, dry_run, not session.is_local, plan)
+    return _carry_out(session, before, proposal, wait_s, show)
+
+
+@operation(
+    Declaration(
+        "Rename",
+        "service rename NAME NEW_NAME",
+        "A running service is stopped, and started again under its new name.",
+        "POST /services/{name}/rename",
+        "service_change",
+        "requested that service {name} be renamed to {new_name}",
+        longest_s=APPLY_S,
+    )
+)
+def rename_service(
+    session: Session,
+    name: Name,
+    new_name: Annotated[str, Field("New name", 1, 255)],
+    force: _Force = False,
+    dry_run: _DryRun = False,
+    wait_s: services.Wait = services.WAIT_S,
+    show: _Shown = lambda *_: None,
+) -> AppliedServices:
+    """Give a service another name, also in the settings of the services that name it. A stopped one stays stopped."""
+    before = session.services.view()
+    renaming = Renaming(before, name, new_name)
+    session.services.require(renaming.check_current)
+    file = with_node_ids(before, renaming.file())
+    proposal = FileProposal(file, force=force, dry_run=dry_run, is_token=not session.is_local, renamed=name)
+    return replace(_carry_out(session, before, proposal, wait_s, show), unlisted=())
+
+
+def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: float, show: _Show) -> AppliedServices:
+    file = proposal.file
     names = node_names(before)
 
     def previewed(plan: FilePlan) -> None:
         show(tuple(plan.differences(names)), plan.previews)
         if not file.services:
-            session.warn(f"{source} defines no service")
+            session.warn(f"{file.source} defines no service")
         for name in plan.displaced():
             session.warn(f"{name} is unchanged, but will move because of the changes to other services")
         for name, preview in plan.previews.items():
             shared = plan.changed[name].resources.shared
-            services.review_preview(session, before, name, preview, shared, forced=force, prefix=f"{name}: ")
+            services.review_preview(session, before, name, preview, shared, forced=proposal.force, prefix=f"{name}: ")
         for name in plan.pruned:
-            if advice := services.removal_advice(before, name):
+            if not plan.is_renamed(name) and (advice := services.removal_advice(before, name)):
                 session.warn("\n  ".join([f"after the removal of {name}:", *advice]))
 
-    proposal = FileProposal(with_node_ids(before, file), prune, force, dry_run, is_token=not session.is_local)
-    plan, change = session.services.apply(proposal, session.connect, previewed, session.progress)
-    view = _finish(session, plan, change, wait_s) if change.changed and not dry_run else plan.view
+    plan, change = session.services.apply(
+        proposal, session.connect, previewed, session.progress, wait_s or services.WAIT_S
+    )
+    view = _finish(session, plan, change, wait_s) if change.changed and not proposal.dry_run else plan.view
     for text in _unchanged_failures(view, file.services.keys() - plan.changed.keys()):
         session.warn(text)
-    unlisted = () if prune else tuple(plan.unlisted)
+    unlisted = tuple(name for name in plan.unlisted if name not in plan.pruned)
+    for name in unlisted:
+        if view.snapshot.definitions.get(name, BLANK).stopped_for_handover:
+            session.warn(summary(view.service(name)))
     overview = services.bounded_overview(view, plan.changed)
-    return AppliedServices(change.changed, tuple(plan.differences(names)), unlisted, overview)
+    return AppliedServices(change.changed, tuple(plan.differences(names)), unlisted, overview, plan.digest)
 
 
 def _finish(session: Session, plan: FilePlan, change: Change, wait_s: float) -> View:
@@ -180,8 +240,8 @@ def with_node_ids(view: View, file: ServiceFile) -> ServiceFile:
             try:
                 settings[key] = services.spelled_out(view, key, value)
             except CommandError as error:
-                errors.append((written.lines[key], error.message))
+                errors.append((written.source, written.lines[key], error.message))
         resolved[name] = replace(written, settings=settings)
     if errors:
-        raise CommandError(f"nothing was changed:\n{describe_errors(file.source, errors)}", "invalid")
+        raise CommandError(f"nothing was changed:\n{describe_errors(errors)}", "invalid")
     return replace(file, services=resolved)

@@ -39,6 +39,9 @@ from totemd.ownership.rules import FROZEN, RESERVED, OwnerRecord
 from totemd.ownership.states import State, parse_published
 from totemd.record import record, replace
 
+_HANDING_OVER: Final = (
+    "`service apply` or `service rename` has stopped it for a handover; if that command has ended, run it again"
+)
 STATES: Final = {
     State.RUNNING: "the service's units and addresses are active on the node that owns it",
     State.STARTING: "the node that owns the service is starting or restarting it",
@@ -249,7 +252,8 @@ class View(Cluster):
     def with_definitions(self, definitions: Mapping[str, Definition]) -> "View":
         """Return a copy of this view with only these services, for checks and placement."""
         snapshot = self.snapshot.with_definitions(definitions)
-        return View(snapshot, self.ring, self.nodes, self.present, self.read_only, entries=self.entries)
+        parts = self.ring, self.nodes, self.present, self.read_only, self.replicas
+        return View(snapshot, *parts, entries=self.entries, witness_views=self.witness_views)
 
     def forecast(self, nodeid: NodeId, event: Event = Event.FAILURE) -> Forecast:
         """Return what happens if a node fails or is drained now."""
@@ -566,7 +570,8 @@ class View(Cluster):
         placement = self.placement(name)
         copies = self.why_held_back(name)
         if not (placement.definition.started or placement.sightings.strays):
-            return State.STOPPED, STATES[State.STOPPED] + (copies and f", but {copies}")
+            cause = _HANDING_OVER if placement.definition.stopped_for_handover else STATES[State.STOPPED]
+            return State.STOPPED, cause + (copies and f", but {copies}")
         if placement.standing.blame and placement.standing.is_suspended and placement.definition.started:
             return State.FAILED, why_suspended(name, placement.standing.blame, self.label)
         if copies := self.why_preceded(name) or copies:

@@ -73,26 +73,6 @@ Each service has these keys:
                       observation: {activity, evidence, ability, obstacle,
                                     max_age_s}}]"""
 
-_APPLY_HELP: Final = f"""\
-The file has a table for each service, with the options of `service add`:
-  [service.web]
-  unit = ["nginx.service"]
-  address = ["192.0.2.10/24"]
-
-With --json, the output has these keys:
-  changed      whether anything was changed, or would be with --dry-run
-  differences  [{{name, action, effect, node, settings: [{{key, old, new}}]}}]
-               action: add, change or remove
-               effect: none, start, adopt, restart, move, may-move or stop
-  unlisted     the services that stay although the file lacks them
-  overview     as from `totemctl service status --json`
-  warnings     a list of texts
-
-{SERVICE_EXIT_HELP}
-
-example:
-  totemctl service apply services.toml --dry-run"""
-
 _OPERATIONS: Final = {
     "start": "start_service",
     "stop": "stop_service",
@@ -106,6 +86,7 @@ _OPERATIONS: Final = {
 def add_commands(commands: Commands) -> None:
     """Add the subcommands of `totemctl service`."""
     # Imported here, so that the commands of `totemctl node` do not load the services' model.
+    from totemd.cli.services.file_parsers import add_file_commands
     from totemd.cli.services.options import add_settings, setting_key
 
     add = _add_change_command(
@@ -129,7 +110,8 @@ def add_commands(commands: Commands) -> None:
         "set",
         "change some settings of a service",
         "Change the given settings, and keep the others. A list such as --unit is replaced as a whole. A change of "
-        "the units, addresses or interface is checked as in `service add`, and restarts the service.",
+        "the units, addresses or interface is checked as in `service add`. It restarts the service, unless addresses "
+        "are only added, only removed or reordered.",
         "service set web --check http://192.0.2.10/ --clear prefer",
         handler="defining:set_",
     )
@@ -143,7 +125,7 @@ def add_commands(commands: Commands) -> None:
         default=[],
         help="reset a setting to its default, such as `check`, `after` or `address-last`; may be repeated",
     )
-    _add_file_commands(commands)
+    add_file_commands(commands)
     listing = commands.add(
         "list",
         "cli.services.showing:list_services",
@@ -313,42 +295,6 @@ def add_cluster_commands(commands: Commands) -> None:
     )
     for parser in (drain, undrain):
         parser.add_argument("node", metavar="NODE", help="node name or id")
-
-
-def _add_file_commands(commands: Commands) -> None:
-    export = commands.add(
-        "export",
-        "cli.services.applying:export",
-        "print the settings of all services as TOML",
-        "Print the settings of all services as a file for `service apply`. It has neither live state, such as a stop "
-        "or a move, nor the files of guests and agents, which may hold passwords.",
-        "With --json, the file is in `toml`.\n\nexample:\n  totemctl service export",
-    )
-    add_files_socket(export)
-    apply = commands.add(
-        "apply",
-        "cli.services.applying:apply",
-        "add and change services as a TOML file says",
-        "Check the whole file, show what differs and what will restart, store all changes at once, and wait until "
-        "the services run. An error in the file changes nothing. A setting that the file omits returns to its "
-        "default. A stopped service stays stopped.",
-        _APPLY_HELP,
-    )
-    apply.add_argument("file", metavar="FILE", help="the file, or - for standard input")
-    apply.add_argument("--dry-run", action="store_true", help="only check the file, and show what would happen")
-    apply.add_argument("--prune", action="store_true", help="stop and remove the services that the file lacks")
-    apply.add_argument(
-        "--force", action="store_true", help="go ahead although the nodes object, or none can run a service"
-    )
-    apply.add_argument("--no-wait", action="store_true", help="do not wait until the services run")
-    apply.add_argument(
-        "--timeout",
-        metavar="TIME",
-        type=seconds,
-        default=TIMEOUT_S,
-        help="how long to wait for removed services to stop, and then for the others to run (default: 5m)",
-    )
-    add_files_socket(apply)
 
 
 def _add_change_command(

@@ -78,6 +78,8 @@ def status(arguments: Namespace) -> int:
         _print(view, overview, names, "\n\n".join(_details(view, service) for service in overview.services))
     if not view.ring.quorate:
         return NOT_QUORATE
+    if any(service.definition and service.definition.stopped_for_handover for service in overview.services):
+        return NOT_RUNNING
     return EXIT_OK if all(service.state in good for service in overview.services) else NOT_RUNNING
 
 

@@ -112,7 +112,7 @@ def is_down(service: ServiceStatus) -> bool:
     if service.definition is None:
         # An owner keeps running the service with the last valid definition.
         return service.nodeid is None
-    if not service.definition.started:
+    if not (service.definition.started or service.definition.stopped_for_handover):
         return service.state in (State.BLOCKED, State.LOST)
     return service.state not in (State.RUNNING, State.UNKNOWN)
 

@@ -1,25 +1,33 @@
-"""Applies a file of services: asks the nodes about the new definitions, and stores them in one transaction."""
+"""Applies a file of services: asks the nodes about the new definitions, and stores them in one transaction.
+
+An earlier transaction stops the services that hand a part over.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import TypeAlias
 
-from totemd.client.errors import Refused
+from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin.access import Access, Writes
 from totemd.ha.admin.file_plan import Answers, FilePlan, FileProposal, same_settings
+from totemd.ha.admin.handovers import stop_writes, why_not_at_rest
 from totemd.ha.admin.requests import is_at_rest
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, Neighbour
 from totemd.ha.settings import BLANK
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.naming import abbreviated
 from totemd.record import replace
 
 Ask: TypeAlias = Callable[[View, Sequence[Inquiry]], Answers]
+Wait: TypeAlias = Callable[[Callable[[View], str]], object]
+"""Returns once its argument names nothing more to wait for, or raises Refused."""
 
 
 def submit_file(
-    access: Access, proposal: FileProposal, ask: Ask, show: Callable[[FilePlan], None]
+    access: Access, proposal: FileProposal, ask: Ask, show: Callable[[FilePlan], None], wait: Wait
 ) -> tuple[FilePlan, int]:
     """Return the plan that was carried out, and the version of its write, or 0. `show` gets the plan beforehand."""
     first = FilePlan(access.current_view(), proposal, {})
@@ -32,19 +40,53 @@ def submit_file(
 
     plan = replan(access.current_view()) if answers else first
 
-    def decide(view: View) -> Writes:
+    def begin(view: View) -> Writes:
         nonlocal plan
         plan = replan(view)
+        _check_digest(plan, proposal)
+        _check_objections(plan, proposal)
+        return stop_writes(view, plan.awaited) if plan.awaited else plan.writes
+
+    def hand_over(view: View) -> Writes:
+        nonlocal plan
+        plan = replan(view)
+        if plan.awaited:
+            raise Refused("conflict", f"someone else has started service {plan.awaited[0]} meanwhile")
         _check_objections(plan, proposal)
         return plan.writes
 
     show(plan)
+    _check_digest(plan, proposal)
     _check_objections(plan, proposal)
-    access.review(plan.view, plan.writes)
+    access.review(plan.view, {**plan.writes, **stop_writes(plan.view, plan.awaited)})
     if proposal.dry_run or not plan.writes:
         return plan, 0
-    version = access.write(decide)
+    version = access.write(begin)
+    if givers := plan.awaited:
+        try:
+            wait(partial(why_not_at_rest, givers))
+            version = access.write(hand_over)
+        except TotemdClientError as error:
+            raise _unfinished(givers, error) from None
     return plan, version
+
+
+def _unfinished(givers: Sequence[str], error: TotemdClientError) -> Refused:
+    code = "open"
+    cause = str(error)
+    if isinstance(error, Refused):
+        cause = error.message.removeprefix("nothing was changed").lstrip(":, \n")
+        # Other codes would tell the caller that nothing was changed.
+        code = error.code if error.code in ("failed", "timeout") else code
+    advice = "Repeat the command to finish it, or give it up with `totemctl service start NAME`."
+    return Refused(code, f"the handover is unfinished, and may leave {abbreviated(givers)} stopped: {cause}\n{advice}")
+
+
+def _check_digest(plan: FilePlan, proposal: FileProposal) -> None:
+    """With nothing left to change, the repeat of a run succeeds."""
+    if proposal.digest is not None and plan.writes and proposal.digest != plan.digest:
+        text = f"nothing was changed, because the plan is now {plan.digest}, not {proposal.digest}"
+        raise Refused("precondition_failed", f"{text}: the file or the cluster has changed, so review a new dry run")
 
 
 def _check_undisturbed(first: FilePlan, plan: FilePlan) -> None:
@@ -81,7 +123,7 @@ def _examine(plan: FilePlan, proposal: FileProposal, ask: Ask) -> Answers:
     givers = _givers(plan)
 
     def inquiry(name: str, others: set[str]) -> Inquiry:
-        beside = (_neighbour(other, definitions.get(other, BLANK)) for other in sorted(others - {name}))
+        beside = (_neighbour(other, plan.changed.get(other, BLANK)) for other in sorted(others - {name}))
         return Inquiry(name, definitions[name], tuple(beside))
 
     answers = ask(view, [inquiry(name, givers) for name in definitions])
@@ -111,10 +153,10 @@ def _has_other_units(plan: FilePlan, name: str) -> bool:
 
 
 def _givers(plan: FilePlan) -> set[str]:
-    """Return the stopped services whose present units may pass to others."""
+    """Return the services whose present parts may pass to others, because they are stopped or will be."""
     view = plan.view
     names = view.snapshot.definitions.keys() & {*plan.changed, *plan.pruned}
-    return {name for name in names if _has_other_units(plan, name) and is_at_rest(view, name)}
+    return plan.givers | {name for name in names if _has_other_units(plan, name) and is_at_rest(view, name)}
 
 
 def _related(answers: Answers) -> dict[str, set[str]]:

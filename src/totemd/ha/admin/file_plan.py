@@ -2,70 +2,32 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from enum import StrEnum
 from typing import TypeAlias
 
 from totemd.client.errors import Refused
 from totemd.ha.admin import storage
 from totemd.ha.admin.access import Writes, check_writable, fits_one_transaction
 from totemd.ha.admin.defining import definition_writes
+from totemd.ha.admin.differences import ServiceAction, ServiceDifference, ServiceEffect, SettingDifference, digest
+from totemd.ha.admin.handovers import HANDOVERS, Handover, find_handovers, is_wanted, present_units
+from totemd.ha.admin.order import holdup
 from totemd.ha.admin.preview import Preview, conclude
-from totemd.ha.admin.requests import is_at_rest, removal, stop_request
+from totemd.ha.admin.requests import changeable, deletions, is_at_rest, removal, stop_request
 from totemd.ha.admin.settings import applied, needs_inquiry, payloads_beyond, validate, validate_change
 from totemd.ha.core.model.definitions import Definition, same_resources
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS
-from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
-from totemd.ha.service_file.writing import written_settings
+from totemd.ha.service_file.writing import EXCERPT_LINE, written_settings
 from totemd.ha.settings import BLANK, DEFAULTS, SETTINGS, canonical, settings_of
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.naming import abbreviated
 from totemd.record import record, replace
 
 Answers: TypeAlias = Mapping[str, Mapping[NodeId, Assessment]]
 """What the nodes have said about each service."""
-
-
-class ServiceAction(StrEnum):
-    """What happens to a service's definition."""
-
-    ADD = "add"
-    CHANGE = "change"
-    REMOVE = "remove"
-
-
-class ServiceEffect(StrEnum):
-    """What happens to a service's units and addresses."""
-
-    NONE = "none"
-    START = "start"
-    ADOPT = "adopt"
-    RESTART = "restart"
-    MOVE = "move"
-    MAY_MOVE = "may-move"
-    STOP = "stop"
-
-
-@record
-class SettingDifference:
-    """A key of the file, with its values as TOML. None stands for the default."""
-
-    key: str
-    old: str | None
-    new: str | None
-
-
-@record
-class ServiceDifference:
-    """What a file changes about one service. `node` is where the service runs now, if anywhere."""
-
-    name: str
-    action: ServiceAction
-    effect: ServiceEffect
-    node: str | None
-    settings: tuple[SettingDifference, ...]
 
 
 @record
@@ -77,11 +39,18 @@ class FileProposal:
     force: bool = False
     dry_run: bool = False
     is_token: bool = False
+    digest: str | None = None
+    """That of the only plan which may be carried out."""
+    renamed: str = ""
+    """The one service to remove without `prune`."""
 
     def refusal(self, code: str, errors: list[tuple[str, str]]) -> Refused:
         """Return one error for pairs of a service of the file and a complaint."""
-        located = [(self.file.services[name].line_for(text), f"service {name}: {text}") for name, text in errors]
-        return Refused(code, f"nothing was changed:\n{describe_errors(self.file.source, located)}")
+        located = []
+        for name, text in errors:
+            written = self.file.services[name]
+            located.append((written.source, written.line_for(text), f"service {name}: {text}"))
+        return Refused(code, f"nothing was changed:\n{describe_errors(located)}")
 
 
 class FilePlan:
@@ -95,13 +64,21 @@ class FilePlan:
         self._answers = answers
         self._errors: list[tuple[str, Refused]] = []
         self.unlisted = [name for name in view.names if name not in self._services]
-        self.pruned = self.unlisted if proposal.prune else []
-        self.stopping = [name for name in self.pruned if name in self._stored and not is_at_rest(view, name)]
-        """The pruned services that keep their definitions until they have stopped."""
+        self.pruned = [name for name in self.unlisted if proposal.prune or name == proposal.renamed]
         self.changed = self._changed_definitions()
+        self._handovers = find_handovers(view, self.changed, self.pruned)
+        self.givers = {handover.giver for taken in self._handovers.values() for handover in taken}
+        self.awaited = sorted(name for name in self.givers if not is_at_rest(view, name))
+        """The givers that have yet to stop. While there are any, `writes` must not be stored."""
+        self.stopping = [name for name in self.pruned if self._stops_afterwards(name)]
+        """The other pruned services that keep their definitions until they have stopped."""
+        for name in self.changed:
+            self.changed[name] = replace(self.changed[name], started=self._is_to_run(name))
         self.previews: dict[str, Preview] = {}
         self.writes = dict(self._pruning())
         self._future = self._future_view()
+        self._resumed = self._resumed_view()
+        self._given_units = {unit for name in self.givers for unit in present_units(view, name)}
         for name in self._services:
             with self._collecting(name):
                 self._check_references(name)
@@ -128,7 +105,7 @@ class FilePlan:
 
     def _changed_definitions(self) -> dict[str, Definition]:
         drafts = {name: applied(written.settings, None) for name, written in self._services.items()}
-        final = drafts if self._proposal.prune else self._stored | drafts
+        final = {name: stored for name, stored in self._stored.items() if name not in self.pruned} | drafts
         with_watchdog = [definition for definition in final.values() if definition.terms.watchdog_s]
         changed = {}
         for name, draft in drafts.items():
@@ -136,9 +113,25 @@ class FilePlan:
             stateful = storage.is_stateful(self.view, name, draft, self._answers.get(name, {}))
             new = applied(self._settings(name), old, with_watchdog, stateful=stateful)
             new = replace(new, acknowledged=self._acknowledged(name, new))
-            if not same_settings(old, new):
+            if not same_settings(old, new) or self._resumes(name):
                 changed[name] = new
         return changed
+
+    def _resumes(self, name: str) -> bool:
+        """Return whether an unfinished handover has left the service stopped. Any file that has it starts it again."""
+        old = self._stored.get(name, BLANK)
+        return is_wanted(old) and not old.started
+
+    def _is_to_run(self, name: str) -> bool:
+        if name in self._stored:
+            return is_wanted(self._stored[name])
+        taken = self._handovers[name]
+        units = self.changed[name].resources.units
+        is_renamed = any(one.giver in self.pruned and (one.part in units or not units) for one in taken)
+        return not is_renamed or any(is_wanted(self._stored[one.giver]) for one in taken)
+
+    def _stops_afterwards(self, name: str) -> bool:
+        return name in self._stored and name not in self.givers and not is_at_rest(self.view, name)
 
     def _settings(self, name: str) -> dict[str, object]:
         """Return the settings to replace. The order or spelling in which a list was stored is no difference."""
@@ -164,6 +157,17 @@ class FilePlan:
         definitions |= {name: replace(self._stored[name], started=False) for name in self.stopping}
         return self.view.with_definitions(definitions | self.changed)
 
+    def _resumed_view(self) -> View:
+        """Return the present services, so that the previews are the same before and after the givers' stop."""
+        if not (self.givers or any(map(self._resumes, self.changed))):
+            return self.view
+        definitions = dict(self._stored)
+        for name in self._stored.keys() & self.changed.keys():
+            definitions[name] = replace(self._stored[name], started=self.changed[name].started)
+        for name in self.givers.intersection(self.pruned):
+            definitions[name] = replace(self._stored[name], started=False)
+        return self.view.with_definitions(definitions)
+
     # The checks
 
     def _check_references(self, name: str) -> None:
@@ -184,31 +188,39 @@ class FilePlan:
             if ":" not in warning and warning not in old.acknowledged:
                 text = f"--acknowledge takes {UNFENCED_DISK} or an id from `totemctl service status`, not {warning!r}"
                 raise Refused("invalid", text)
-        for part in sorted(new.resources.exclusive - old.resources.exclusive):
-            giver = self.view.snapshot.user_of(part)
-            is_dropped = giver in self.changed and part not in self.changed[giver].resources.exclusive
-            self._check_handover(part, giver, is_dropped=is_dropped)
-        for payload in payloads_beyond(new, old):
-            self._check_payload_handover(name, payload)
+        self._check_not_in_use(old, new)
+        for handover in self._handovers[name]:
+            self._check_giver(handover)
         validate(self.view, name, new, self._future)
         validate_change(self.view, name, new, self._future)
         check_writable(self.view, [f"{DEFINITIONS}/{name}"])
 
-    def _check_payload_handover(self, name: str, payload: PayloadName) -> None:
-        for giver in self.view.snapshot.namers_of(payload).values():
-            is_dropped = giver in self.changed and not any(map(payload.overlaps, self.changed[giver].named_payloads))
-            if giver != name:
-                self._check_handover(str(payload), giver, is_dropped=is_dropped)
+    def _check_not_in_use(self, old: Definition, new: Definition) -> None:
+        snapshot = self.view.snapshot
+        users = [(part, snapshot.user_of(part)) for part in sorted(new.resources.exclusive - old.resources.exclusive)]
+        for payload in payloads_beyond(new, old):
+            users += [(str(payload), namer) for namer in snapshot.namers_of(payload).values()]
+        for part, user in users:
+            if user in self.unlisted and user not in self.pruned:
+                text = f"{part} already belongs to service {user}, which is not in the file"
+                raise Refused("invalid", f"{text}; to rename or replace {user}, apply all services with --prune")
 
-    def _check_handover(self, part: str, giver: str, *, is_dropped: bool) -> None:
-        """Nothing orders one service's stop before another's start, so the part could be active on two nodes."""
-        if giver in self.unlisted and giver not in self.pruned:
-            text = f"{part} already belongs to service {giver}, which is not in the file"
-            advice = f"to rename or replace {giver}, run `totemctl service stop {giver}`, and apply with --prune"
-            raise Refused("invalid", f"{text}; {advice}")
-        if (is_dropped or giver in self.pruned) and not is_at_rest(self.view, giver):
-            text = f"{part} can be taken from service {giver} only while that is stopped"
-            raise Refused("invalid", f"{text}: first run `totemctl service stop {giver}`")
+    def _check_giver(self, handover: Handover) -> None:
+        giver = handover.giver
+        if giver not in self.awaited:
+            return
+        changeable(self.view, giver)
+        if refusal := self.view.version.refusal(HANDOVERS):
+            text = f"{handover.part} belongs to service {giver}, and {refusal}"
+            raise Refused("invalid", f"{text}; until then, first run `totemctl service stop {giver}`")
+
+    def _objections_to_stop(self, name: str, new: Definition) -> tuple[str, ...]:
+        """Object if what a handover stops would stay down."""
+        involved = {name, *(handover.giver for handover in self._handovers[name])}
+        running = [other for other in involved.intersection(self.awaited) if self.view.placement(other).standing.runs]
+        if running and new.started and (cause := holdup(self._resumed, new)):
+            return (f"{min(running)} would stop, and {name} cannot start without {cause}",)
+        return ()
 
     # The writes
 
@@ -216,9 +228,15 @@ class FilePlan:
         if self.pruned and not self._services:
             text = f"{self._proposal.file.source} defines no service, so --prune would remove them all"
             raise Refused("invalid", f"nothing was changed: {text}; to do that, use `totemctl service remove`")
+        if self.pruned and self._proposal.file.is_excerpt:
+            text = f"{self._proposal.file.source} is an export of some services, so --prune would remove the others"
+            advice = f'if that is intended, delete its line "{EXCERPT_LINE}"'
+            raise Refused("invalid", f"nothing was changed: {text} ({abbreviated(self.pruned)}); {advice}")
         writes: Writes = {}
         for name in self.pruned:
             decide = stop_request if name in self.stopping else removal
+            if name in self.awaited:
+                decide = deletions
             try:
                 check_writable(self.view, [f"{DEFINITIONS}/{name}"])
                 writes = {**writes, **decide(self.view, name)}
@@ -237,12 +255,23 @@ class FilePlan:
         if needs_inquiry(old, new) and name not in self._answers:
             # This only counts towards the transaction's size. `unexamined` keeps it from being stored.
             return {path: new}
-        answers = storage.with_fence_devices(view, new, self._answers.get(name, {}))
+        answers = storage.with_fence_devices(view, new, self._answers_after_stops(name))
         new = storage.with_disks_to_fence(view, name, new, answers)
         if needs_inquiry(old, new):
-            self.previews[name] = conclude(view, name, replace(new, after=self._awaited(new)), answers)
+            ordered = replace(new, after=self._awaited(new))
+            preview = conclude(self._resumed, name, ordered, answers)
+            refusals = preview.refusals or self._objections_to_stop(name, ordered)
+            self.previews[name] = replace(preview, refusals=refusals)
         target = view.placement(name).target if old else 0
         return definition_writes(view, name, new, self.previews.get(name), target)
+
+    def _answers_after_stops(self, name: str) -> dict[NodeId, Assessment]:
+        """What the nodes have found running for a giver is not there to be adopted."""
+        answers = dict(self._answers.get(name, {}))
+        for nodeid, answer in answers.items():
+            if self._given_units.intersection(answer.active):
+                answers[nodeid] = replace(answer, running=False)
+        return answers
 
     def _awaited(self, new: Definition) -> tuple[str, ...]:
         """Return `after`, and what the services that the file adds to it wait for in turn."""
@@ -253,7 +282,9 @@ class FilePlan:
         return tuple(awaited)
 
     def _only_acknowledges(self, name: str) -> bool:
-        return name in self._stored and settings_of(self._stored[name]) == settings_of(self.changed[name])
+        if name not in self._stored or self._resumes(name):
+            return False
+        return settings_of(self._stored[name]) == settings_of(self.changed[name])
 
     def requested(self) -> list[str]:
         """Return the changed services on which the runners have to act."""
@@ -281,7 +312,26 @@ class FilePlan:
             settings = tuple(SettingDifference(key, before.get(key), after.get(key)) for key in keys)
             nodeid = self._node_of(name)
             node = self.view.label(nodeid) if nodeid else None
-            yield ServiceDifference(name, self._action(name), self._effect(name, nodeid), node, settings)
+            effect = self._effect(name, nodeid)
+            taken = tuple(self._handovers.get(name, ()))
+            yield ServiceDifference(
+                name, self._action(name), effect, node, settings, taken, self._stopped_payloads(name)
+            )
+
+    @property
+    def digest(self) -> str:
+        """Identifies the differences. The givers' stop leaves it as it is."""
+        return digest(self.differences({}))
+
+    def _stopped_payloads(self, name: str) -> tuple[str, ...]:
+        if name not in self.awaited and name not in self.stopping:
+            return ()
+        return (*self._stored[name].payloads, *self.view.service(name).confirmed_payloads)
+
+    def is_renamed(self, name: str) -> bool:
+        """Return whether all units of a pruned service pass to other services."""
+        parts = {handover.part for taken in self._handovers.values() for handover in taken}
+        return name in self.givers and parts.issuperset(self._stored[name].resources.units)
 
     def displaced(self) -> list[str]:
         """Return the unchanged services that will move because of the changes to others."""
@@ -303,6 +353,8 @@ class FilePlan:
         """Ask the functions by which the runners decide."""
         old = self._stored.get(name)
         new = self.changed.get(name)
+        if name in self.givers and is_wanted(self._stored[name]):
+            return ServiceEffect.RESTART if new else ServiceEffect.STOP
         if new is None:
             return ServiceEffect.STOP if nodeid else ServiceEffect.NONE
         if not new.started or self._only_acknowledges(name):

@@ -201,9 +201,15 @@ class Admin:
         connect: Callable[[], BlockingClient],
         show: Callable[[FilePlan], None],
         report: Callable[[str], None],
+        stop_timeout_s: float,
     ) -> tuple[FilePlan, Operation]:
         """Like `define`, for all services of a file. The caller passes `FilePlan.stopping` to `remove_once_stopped`."""
-        plan, version = submit_file(self._access, proposal, partial(assess_all, self._access, connect, report), show)
+
+        def wait(stopping: Callable[[View], str]) -> None:
+            self.wait(Operation(True, stopping), stop_timeout_s, report)
+
+        ask = partial(assess_all, self._access, connect, report)
+        plan, version = submit_file(self._access, proposal, ask, show, wait)
         until = time.monotonic() + REPORTS_S
 
         def pending(view: View) -> str:

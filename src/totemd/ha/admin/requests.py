@@ -81,8 +81,8 @@ def stop_request(view: View, name: str) -> Writes:
         # Otherwise each cleanup would lead to the next start, which blocks again.
         tolerated = State.BLOCKED
     definition = changeable(view, name, despite=tolerated)
-    stopped = replace(definition, started=False, started_since=0)
-    return {f"{DEFINITIONS}/{name}": stopped} if definition.started else {}
+    stopped = replace(definition, started=False, started_since=0, stopped_for_handover=False)
+    return {f"{DEFINITIONS}/{name}": stopped} if definition.started or definition.stopped_for_handover else {}
 
 
 def is_at_rest(view: View, name: str) -> bool:
@@ -95,6 +95,11 @@ def removal(view: View, name: str) -> Writes:
     """Return the writes that delete a service. Raise Refused if a node has it."""
     if view.held(name):
         raise Refused("invalid", f"only a stopped service can be removed, but {summary(view.service(name))}")
+    return deletions(view, name)
+
+
+def deletions(view: View, name: str) -> Writes:
+    """Like `removal`, without the check."""
     paths = view.snapshot.versions.keys() & {f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}"}
     return {**dict.fromkeys(paths), **log_removals(view, name)}
 

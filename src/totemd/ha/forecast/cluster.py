@@ -47,6 +47,8 @@ class Cluster:
         """The node of each connected runner, by the runner's id."""
         self.read_only = read_only
         """Why the shared files cannot be written; empty if they can."""
+        self.replicas = replicas
+        self.witness_views = witness_views
         self.logs = logs or {}
         """The failure logs, by path."""
         self.entries = tuple(entries)

@@ -8,16 +8,17 @@ from typing import Any, Final
 
 from totemd.documents import INTEGER_MAX, InvalidDocument
 from totemd.durations import parse_duration, unit_of
-from totemd.errors import printable
+from totemd.errors import OperatorError, printable
 from totemd.ha.core.model.definitions import validate_name
 from totemd.ha.core.model.memory import parse_mib
 from totemd.ha.core.model.warning_kinds import is_momentary
 from totemd.ha.service_file.lines import KeyPath, key_lines
-from totemd.ha.service_file.writing import ACKNOWLEDGE, FIRST_LINE, LAST_LINE, TABLE
+from totemd.ha.service_file.writing import ACKNOWLEDGE, EXCERPT_LINE, FIRST_LINE, LAST_LINE, TABLE
 from totemd.ha.settings import BLANK, BY_KEY, SETTINGS, Kind, Setting, Settings, canonical, with_implied, with_values
 from totemd.limits import SERVICES_MAX
 from totemd.ownership.rules import TIME_MIN_S
 from totemd.record import record
+from totemd.written import decode_text
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 LINE_LENGTH_MAX: Final = 12_000
@@ -46,6 +47,7 @@ class WrittenService:
 
     settings: Settings
     acknowledged: tuple[str, ...]
+    source: str
     line: int
     lines: Mapping[str, int]
     """By the key of the setting, or ACKNOWLEDGE."""
@@ -68,11 +70,15 @@ class ServiceFile:
 
     source: str
     services: Mapping[str, WrittenService]
+    is_excerpt: bool = False
+    """Whether this is a single export of some services."""
 
 
-def describe_errors(source: str, errors: Iterable[tuple[int, str]]) -> str:
-    """Return a line of text for each pair of a line number and an error."""
-    lines = [printable(f"{source}, line {number}: {text}") for number, text in sorted(errors)]
+def describe_errors(errors: Iterable[tuple[str, int, str]]) -> str:
+    """Return a line of text for each error, which is given after its file and line. The file may be ""."""
+    lines = []
+    for source, number, text in sorted(errors):
+        lines.append(printable(f"{source}, line {number}: {text}" if source else text))
     if len(lines) > ERRORS_MAX:
         lines[ERRORS_MAX:] = ["... and further errors"]
     return "\n".join(lines)
@@ -81,16 +87,44 @@ def describe_errors(source: str, errors: Iterable[tuple[int, str]]) -> str:
 def parse(text: str, source: str) -> ServiceFile:
     """Return the services of a file. Raise InvalidDocument with the line of each error."""
     document = _load(text, source)
-    reader = _Reader(key_lines(text, depth=3))
+    reader = _Reader(source, key_lines(text, depth=3))
     services = reader.read(document)
     if reader.errors:
-        raise InvalidDocument(describe_errors(source, reader.errors))
-    return ServiceFile(source, services)
+        raise InvalidDocument(describe_errors(reader.errors))
+    excerpts = [line for line in text.split("\n") if line.strip() == EXCERPT_LINE]
+    return ServiceFile(source, services, is_excerpt=len(excerpts) == 1)
+
+
+def parse_all(contents: Mapping[str, bytes], source: str) -> ServiceFile:
+    """Return the services of several files, which are given by name, as one file called `source`."""
+    services: dict[str, WrittenService] = {}
+    errors = []
+    is_excerpt = False
+    for path, data in contents.items():
+        try:
+            file = parse(decode_text(data, path), path)
+        except OperatorError as error:
+            errors += str(error).split("\n")
+            continue
+        # A directory is meant to be complete, even if it has only one file left.
+        is_excerpt = file.is_excerpt and path == source
+        for name, written in file.services.items():
+            first = services.setdefault(name, written)
+            if first is not written:
+                text = f"service {name} is already defined in {first.source}, line {first.line}"
+                errors.append(describe_errors([(path, written.line, text)]))
+    if len(services) > SERVICES_MAX:
+        errors.append(f"a cluster can have at most {SERVICES_MAX} services")
+    if len(errors) > ERRORS_MAX:
+        errors[ERRORS_MAX:] = ["... and further errors"]
+    if errors:
+        raise InvalidDocument("\n".join(errors))
+    return ServiceFile(source, services, is_excerpt)
 
 
 def _load(text: str, source: str) -> dict[str, Any]:
     def refusal(number: int, cause: str) -> InvalidDocument:
-        return InvalidDocument(describe_errors(source, [(number, cause)]))
+        return InvalidDocument(describe_errors([(source, number, cause)]))
 
     lines = [line.strip() for line in text.rstrip().split("\n")]
     for number, line in enumerate(lines, 1):
@@ -124,12 +158,13 @@ def _syntax_advice(cause: str, line: str) -> str:
 class _Reader:
     """Converts the tables of a document, and collects the errors."""
 
-    def __init__(self, lines: Mapping[KeyPath, int]) -> None:
+    def __init__(self, source: str, lines: Mapping[KeyPath, int]) -> None:
+        self._source = source
         self._lines = lines
-        self.errors: list[tuple[int, str]] = []
+        self.errors: list[tuple[str, int, str]] = []
 
     def _reject(self, path: KeyPath, text: str) -> None:
-        self.errors.append((self._lines[path], text))
+        self.errors.append((self._source, self._lines[path], text))
 
     def read(self, document: Mapping[str, Any]) -> dict[str, WrittenService]:
         expected = f"begin each service with a line like [{TABLE}.web]"
@@ -172,7 +207,7 @@ class _Reader:
                     _check(key, settings[key])
             except InvalidDocument as error:
                 self._reject((TABLE, name, word), f"{word}: {error}")
-        return WrittenService(with_implied(settings), acknowledged, self._lines[TABLE, name], lines)
+        return WrittenService(with_implied(settings), acknowledged, self._source, self._lines[TABLE, name], lines)
 
 
 def _key(word: str) -> str:

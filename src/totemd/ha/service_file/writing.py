@@ -14,13 +14,17 @@ ACKNOWLEDGE: Final = "acknowledge"
 LAST_LINE: Final = "# end of services"
 FIRST_LINE: Final = f'# For `totemctl service apply`. Without the line "{LAST_LINE}", this file is incomplete.'
 """A file that is cut off at the end of a line is still valid TOML."""
+EXCERPT_LINE: Final = "# not all services"
+"""Keeps --prune from removing the others."""
 
 _LIST_WIDTH: Final = 100
 
 
-def export(definitions: Mapping[str, Definition], node_names: Mapping[NodeId, str]) -> str:
+def export(definitions: Mapping[str, Definition], node_names: Mapping[NodeId, str], *, is_excerpt: bool = False) -> str:
     """Return the file for these services. A node without a name is written as its id."""
     lines = [FIRST_LINE]
+    if is_excerpt:
+        lines.append(EXCERPT_LINE)
     for name, definition in sorted(definitions.items()):
         lines += ["", f"[{TABLE}.{name}]"]
         lines += [f"{key} = {value}" for key, value in written_settings(definition, node_names).items()]

@@ -33,6 +33,7 @@ COMMAND_FIELDS: Final = (
     "restart",
     "adopt",
     "discarded_runs",
+    "stopped_for_handover",
 )
 _DEFINITIONS: Final = split(DEFINITIONS)
 
@@ -48,7 +49,7 @@ def without_commands(
         copy = replace(copy, acknowledged=tuple(sorted(acknowledged)))
     if current:
         return replace(copy, **{field: getattr(current, field) for field in COMMAND_FIELDS})
-    copy = replace(copy, target=0, manner=Manner.ANY, adopt=0)
+    copy = replace(copy, target=0, manner=Manner.ANY, adopt=0, stopped_for_handover=False)
     if owner is None:
         return copy
     copy = _with_state_of(owner, copy, policy)

@@ -283,6 +283,8 @@ class Definition:
     """The containers and guests that the units start, each as KIND:NAME. A change takes effect without a restart."""
     discarded_runs: tuple[str, ...] = ()
     """The runs of its guests whose memory an administrator has given up. No later run has the same id."""
+    stopped_for_handover: bool = False
+    """Whether `service apply` has stopped it only to pass one of its parts on, and has yet to start it again."""
 
     @property
     def named_payloads(self) -> tuple[PayloadName, ...]:
@@ -351,7 +353,8 @@ class Definition:
         if stored and stored.started and self.started:
             since = stored.started_since or stored.request
         restart = number if restarts else self.restart
-        return replace(self, request=number, target=target, restart=restart, started_since=since, manner=manner)
+        new = replace(self, request=number, target=target, restart=restart, started_since=since, manner=manner)
+        return replace(new, stopped_for_handover=False) if self.started else new
 
     @property
     def followed_url(self) -> str:
