@@ -32,6 +32,13 @@ def failures(node, check):
     return [each for each in json.loads(output)["checks"] if each["id"] == check and each["result"] == "failed"]
 
 
+def gauge(node, series):
+    command = [sys.executable, "-m", "totemd.cli.ctl", "stats", "--prometheus"]
+    output = subprocess.run(command, env=os.environ | node.environment, capture_output=True, text=True, check=True)
+    (line,) = (line for line in output.stdout.splitlines() if line.startswith(series))
+    return float(line.split()[-1])
+
+
 def expect(node, check, codes):
     assert wait_until(lambda: [each["code"] for each in failures(node, check)] == codes, 40, 1), failures(node, check)
     return failures(node, check)
@@ -56,6 +63,7 @@ def test_a_slow_reader_is_named_and_bounded_although_the_sender_is_elsewhere(clu
         send(sending, 20)
         (finding,) = expect(far, "slow_clients", ["slow_clients.behind"])
         assert f"indexer (pid {os.getpid()}, uid {os.geteuid()})" in finding["evidence"]
+        assert gauge(far, 'totemd_slow_client_backlog_bytes{node_id="1"') > 10 * len(MESSAGE)
         while reading.next_event(1) is not None:
             pass
         expect(far, "slow_clients", [])
@@ -87,6 +95,7 @@ def test_a_user_who_leaks_locks_is_named(cluster):
             (finding,) = expect(far, "locks", ["locks.full"])
             assert "nobody" in finding["evidence"]
             assert f"(pid {os.getpid()})" in finding["evidence"]
+            assert gauge(far, 'totemd_locks_heaviest_user{node_id="1"') == 1000
             for lock in locks[:400]:
                 lock.release()
             expect(far, "locks", [])
