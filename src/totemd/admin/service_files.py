@@ -1,13 +1,13 @@
 """The operations that export services as a file, apply such a file, and rename a service."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Annotated, Final, TypeAlias
 
 from totemd.admin import services
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, Name, operation
-from totemd.admin.session import Session, find_node
+from totemd.admin.service_watch import await_definitions, node_names
+from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.errors import OperatorError, printable
 from totemd.ha.admin import Operation as Change
@@ -21,7 +21,6 @@ from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse_a
 from totemd.ha.service_file.writing import export
 from totemd.ha.settings import BLANK
 from totemd.ha.status import Overview, View
-from totemd.ids import NodeId
 from totemd.ownership.states import State
 from totemd.record import record, replace
 
@@ -162,9 +161,12 @@ def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: f
             session.warn(f"{file.source} defines no service")
         for name in plan.displaced():
             session.warn(f"{name} is unchanged, but will move because of the changes to other services")
+        taken = {unit for definition in plan.changed.values() for unit in definition.resources.units}
         for name, preview in plan.previews.items():
             shared = plan.changed[name].resources.shared
-            services.review_preview(session, before, name, preview, shared, forced=proposal.force, prefix=f"{name}: ")
+            services.review_preview(
+                session, before, name, preview, shared, forced=proposal.force, prefix=f"{name}: ", taken=taken
+            )
         for name in plan.pruned:
             if not plan.is_renamed(name) and (advice := services.removal_advice(before, name)):
                 session.warn("\n  ".join([f"after the removal of {name}:", *advice]))
@@ -172,7 +174,7 @@ def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: f
     plan, change = session.services.apply(
         proposal, session.connect, previewed, session.progress, wait_s or services.WAIT_S
     )
-    view = _finish(session, plan, change, wait_s) if change.changed and not proposal.dry_run else plan.view
+    view = _finish(session, before, plan, change, wait_s) if change.changed and not proposal.dry_run else plan.view
     for text in _unchanged_failures(view, file.services.keys() - plan.changed.keys()):
         session.warn(text)
     unlisted = tuple(name for name in plan.unlisted if name not in plan.pruned)
@@ -183,14 +185,17 @@ def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: f
     return AppliedServices(change.changed, tuple(plan.differences(names)), unlisted, overview, plan.digest)
 
 
-def _finish(session: Session, plan: FilePlan, change: Change, wait_s: float) -> View:
+def _finish(session: Session, before: View, plan: FilePlan, change: Change, wait_s: float) -> View:
     admin = session.services
     try:
         admin.remove_once_stopped(plan.stopping, wait_s or services.WAIT_S, session.progress)
     except TotemdClientError as error:
         raise _unfinished("not all services were removed; apply it again when they have stopped", error) from None
     try:
-        view = admin.wait(change, wait_s, session.progress) if wait_s else admin.view()
+        if wait_s:
+            view = await_definitions(session, change, wait_s, before, plan.requested(), plan.pruned)
+        else:
+            view = admin.view()
     except TotemdClientError as error:
         raise _unfinished("not all services are known to run", error) from None
     defined = [name for name in plan.changed if name in view.names]
@@ -208,8 +213,12 @@ def _unchanged_failures(view: View, names: Iterable[str]) -> Iterator[str]:
         if view.placement(name).standing.runs:
             continue
         service = view.service(name)
-        if service.state in (State.FAILED, State.BLOCKED, State.LOST):
+        if service.state in (State.FAILED, State.BLOCKED, State.LOST) or _awaits_check(view, name):
             yield summary(service)
+
+
+def _awaits_check(view: View, name: str) -> bool:
+    return view.snapshot.definitions[name].started and view.awaits_check(name)
 
 
 def _unfinished(what: str, error: TotemdClientError) -> Refused:
@@ -218,16 +227,6 @@ def _unfinished(what: str, error: TotemdClientError) -> Refused:
         return Refused(error.code, f"{text}: {error.message}")
     # Other codes would tell the caller that nothing was changed.
     return Refused("open", f"{text}: {error}")
-
-
-def node_names(view: View) -> dict[NodeId, str]:
-    """Return the names that identify a node unambiguously."""
-    names = {}
-    for node in view.nodes:
-        if node.name:
-            with suppress(CommandError):
-                names[find_node(view.nodes, node.name).nodeid] = node.name
-    return names
 
 
 def with_node_ids(view: View, file: ServiceFile) -> ServiceFile:

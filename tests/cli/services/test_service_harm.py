@@ -154,3 +154,63 @@ def test_a_unit_that_leaves_a_service_gets_the_warning_of_a_removal(site):
     assert "nginx" not in warning
     site.ctl("service stop web")
     assert site.ctl("service remove web").out.splitlines()[-1] in warning
+
+
+FILE = """
+[service.db]
+unit = "postgresql"
+[service.app]
+unit = "app"
+after = "db"
+[service.vip]
+address = ["192.0.2.10/24", "192.0.2.11/24"]
+"""
+FOLLOWS = 'follow = "tcp://localhost:1"\n'
+TAKER = FILE.replace(', "192.0.2.11/24"', "") + '[service.taker]\naddress = "192.0.2.11/24"\n'
+
+
+def apply(site, tmp_path, text, options="", status=0):
+    (tmp_path / "services.toml").write_text(text)
+    return site.ctl(f"service apply {tmp_path}/services.toml --prune {options}", status)
+
+
+def states(site):
+    return {name: service["state"] for name, service in site.services().items()}
+
+
+@pytest.mark.parametrize(
+    ("text", "stopped"),
+    [
+        pytest.param(FILE + FOLLOWS, [], id="changed"),
+        pytest.param(FILE.replace("vip", "front") + FOLLOWS, [], id="renamed"),
+        pytest.param(TAKER + FOLLOWS, [], id="passed"),
+        pytest.param(FILE.replace("db", "base") + FOLLOWS, [], id="needed-one-renamed"),
+        pytest.param(FILE.replace("app", "shop", 1) + FOLLOWS, ["app"], id="stopped-one-renamed"),
+    ],
+)
+def test_a_file_that_takes_an_address_away_is_refused_or_fails_and_can_be_undone(site, tmp_path, text, stopped):
+    site.watches = False
+    apply(site, tmp_path, FILE)
+    for name in stopped:
+        site.ctl(f"service stop {name}")
+    before = site.ctl("service export").out, states(site)
+    everywhere(site, "replica")
+    apply(site, tmp_path, text, status=1)
+    assert (site.ctl("service export").out, states(site)) == before
+    follow_advice(site, apply(site, tmp_path, text, "--force", 1).err, tmp_path)
+    assert (site.ctl("service export").out, states(site)) == before
+
+
+def test_a_unit_that_passes_to_another_service_does_not_leave(site, tmp_path):
+    site.watches = False
+    apply(site, tmp_path, '[service.a]\nunit = "one two three"')
+    done = apply(site, tmp_path, '[service.a]\nunit = "one"\n[service.b]\nunit = "two"', "--dry-run --json")
+    warnings = " ".join(json.loads(done.out)["warnings"])
+    assert "three.service" in warnings
+    assert "two.service" not in warnings
+
+
+@pytest.mark.parametrize("lines", ['unit = ""\naddress = "192.0.2.10/24"', 'unit = "a"\naddress = " "'])
+def test_an_empty_text_is_no_list_of_parts(site, tmp_path, lines):
+    apply(site, tmp_path, f"[service.web]\n{lines}", status=1)
+    assert not site.services()

@@ -5,6 +5,7 @@ from enum import Enum, auto
 from typing import Final
 
 from totemd.client.errors import Refused
+from totemd.ha.admin.handovers import is_wanted
 from totemd.ha.admin.order import dependents_first, holdup
 from totemd.ha.admin.requests import summary
 from totemd.ha.core.local.check_times import detection_s
@@ -29,9 +30,12 @@ WATCH_MAX_S = 12.0
 
 
 def has_run(view: View, name: str, definition: Definition) -> bool:
-    """Return whether the service runs in `view`, or gets a unit or address from one that does."""
-    users = {name, *map(view.snapshot.user_of, definition.resources.exclusive)}
-    return any(view.placement(user).standing.runs for user in users if user in view.snapshot.definitions)
+    """Return whether the service runs in `view`, or gets a unit or address from one that a node has."""
+    stored = view.snapshot.definitions
+    if name in stored and (view.placement(name).standing.runs or stored[name].stopped_for_handover):
+        return True
+    givers = stored.keys() & map(view.snapshot.user_of, definition.resources.exclusive)
+    return any(view.held(giver) or stored[giver].stopped_for_handover for giver in givers - {name})
 
 
 class _Course(Enum):
@@ -183,19 +187,24 @@ def way_back(
     before: View, after: View, changed: Collection[str], removed: Collection[str], node_names: Mapping[NodeId, str]
 ) -> str:
     """Return the shell commands that undo a change. `after` has its definitions."""
-    old = {name: one for name, one in before.snapshot.definitions.items() if one.started or name not in removed}
     new = after.snapshot.definitions
+    old = dict(before.snapshot.definitions)
+    for name in old.keys() & removed:
+        # To add a stopped service again would start it, unless that is a rename.
+        if not (is_wanted(old[name]) or any(map(after.snapshot.user_of, old[name].resources.exclusive))):
+            del old[name]
     added = {name for name in changed if name in new and name not in old}
     restored = {name: old[name] for name in (*changed, *removed) if name in old}
-    if any(added.intersection(one.after) for name, one in new.items() if name not in added):
-        # Neither step could come first, so it takes one transaction.
-        return _applying(old, node_names, " --prune")
+    is_needed = any(added.intersection(one.after) for name, one in new.items() if name not in added)
+    if is_needed or not all(new[name].started for name in added):
+        # Only one transaction can do that.
+        return _applying(export(old, node_names), " --prune")
     commands = [f"totemctl service remove {name}" for name in dependents_first(after, sorted(added))]
     if restored:
-        commands.append(_applying(restored, node_names, ""))
+        commands.append(_applying(export(restored, node_names, is_excerpt=True), ""))
     return "\n".join(commands)
 
 
-def _applying(definitions: Mapping[str, Definition], node_names: Mapping[NodeId, str], options: str) -> str:
-    lines = filter(None, export(definitions, node_names).splitlines())
+def _applying(file: str, options: str) -> str:
+    lines = filter(None, file.splitlines())
     return "\n".join([f"totemctl service apply{options} - <<'END'", *lines, "END"])

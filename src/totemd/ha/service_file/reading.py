@@ -253,6 +253,9 @@ def _value(setting: Setting, value: object) -> object:
         case Kind.NODES | Kind.RANKING:
             return _items(value, (str, int))
         case Kind.LIST | Kind.UNITS | Kind.SERVICES:
+            # A template's unset variable must not take a service's parts away.
+            if setting.key in ("units", "addresses") and isinstance(value, str) and not _items(value, (str,)):
+                raise InvalidDocument("the text is empty; for none, write [] or leave out the line")
             return canonical(setting.key, _items(value, (str,)))
 
 
