@@ -13,7 +13,7 @@ from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, UNOBSERVED
-from totemd.ha.core.placing.eligibility import TOO_OLD
+from totemd.ha.core.placing.eligibility import CANNOT_REPORT, TOO_OLD
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.placing.plan import plan
 from totemd.ha.core.power.switching import why_no_switch, with_switches
@@ -200,6 +200,8 @@ class Cluster:
 
     def why_unready(self, placement: Placement, nodeid: NodeId) -> str:
         """Return why a standby cannot be counted on to start a service, or "" if it can."""
+        if nodeid in placement.sightings.refused and not placement.eligibility.ban(nodeid):
+            return CANNOT_REPORT
         if placement.eligibility.lacks_runner(nodeid):
             is_too_old = nodeid in self.too_old and nodeid in self.members
             return TOO_OLD if is_too_old else self.observation(placement, nodeid).obstacle

@@ -525,6 +525,8 @@ class RunnerProcess:
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         def finish(version: int, now: float) -> None:
             done(version, now)
+            if not version and self._runner.cannot_report:
+                self._log_rate_limited("cannot write this node's report, so other nodes cannot tell what it can run")
             self._wake()
 
         self._files.write(path, data, if_version, finish)

@@ -24,6 +24,8 @@ _ITEM: Final = struct.Struct(">IBI")
 _STATES: Final = ("", *PUBLISHED)
 _STRAY: Final = (None, False, True, None)
 _MORE_COPIES: Final = 0x20
+_CANNOT_REPORT: Final = 0x40
+"""Marks an item that is about the runner, and about no service."""
 
 
 @record
@@ -79,10 +81,12 @@ def _bits(signal: Signal) -> int:
     return bits | _MORE_COPIES if signal.more_copies else bits
 
 
-def as_entry(instance: str, signals: Mapping[str, Signal]) -> bytes:
+def as_entry(instance: str, signals: Mapping[str, Signal], *, cannot_report: bool = False) -> bytes:
     """Return a runner's entry, with its signals by service."""
     items = (_ITEM.pack(_checksum(name), _bits(signal), signal.ended) for name, signal in signals.items())
-    return b"".join([instance.encode(), b"\0", *items])
+    # It comes first, so that in release 0.5 a service with that checksum overrides it.
+    about_runner = _ITEM.pack(0, _CANNOT_REPORT, 0) if cannot_report else b""
+    return b"".join([instance.encode(), b"\0", about_runner, *items])
 
 
 class Signals:
@@ -91,11 +95,16 @@ class Signals:
     def __init__(self, present: Mapping[str, NodeId], entries: Iterable[bytes] = ()) -> None:
         self._entries: dict[str, dict[int, Signal]] = {}
         self._stray_above: dict[str, int] = {}
+        self.cannot_report: set[str] = set()
+        """The runners whose store refuses their report."""
         for entry in entries:
             head, _, items = entry.partition(b"\0")
             if (instance := head.decode(errors="replace")) in present and not len(items) % _ITEM.size:
                 self._entries[instance] = {}
                 for key, bits, ended in _ITEM.iter_unpack(items):
+                    if bits & _CANNOT_REPORT:
+                        self.cannot_report.add(instance)
+                        continue
                     self._entries[instance][key] = Signal(ended, _STATES[bits & 7], _STRAY[bits >> 3 & 3])
                     if bits & _MORE_COPIES:
                         self._stray_above[instance] = key

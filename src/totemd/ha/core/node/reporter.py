@@ -26,6 +26,7 @@ AMENDMENTS_MIN: Final = 16
 """A report is rewritten after this many amendments or up to twice as many, so that the nodes take turns."""
 INVALID_REPORT_S: Final = 10.0
 """The delay before a report is rewritten that reads back as invalid, as in a directory with unsafe permissions."""
+REFUSALS: Final = 3
 RULED_OUT_MIN: Final = 2
 """The shortest entry still proves the uplink of an address of each IP version."""
 
@@ -99,10 +100,17 @@ class Reporter:
         self._write_at = self._read_at = self._written_at = self._failed_at = -inf
         self._is_writing = False
         self._unrecorded_since: float | None = None
+        self._failures = 0
+        """The writes in a row that have failed."""
         self._strays: set[str] = set()
         """The services that are stray here, or that the stored report may show as stray."""
         self.signals: dict[str, bool] = {}
         """By service, the values of `Fitness.stray` that cannot be recorded."""
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the report keeps failing although the files can be read: each retry has waited for a read."""
+        return self._failures >= REFUSALS
 
     def update(self, name: str, fitness: Fitness | None) -> None:
         """Set or, with None, remove the entry of service `name`."""
@@ -213,6 +221,7 @@ class Reporter:
         report, data = self._compose()
         if report == self._stored:
             self._unrecorded_since = None
+            self._failures = 0
         else:
             self._submit(self._path, data, report, 0, now)
 
@@ -223,11 +232,13 @@ class Reporter:
         def done(version: int, now: float) -> None:
             self._is_writing = False
             if version:
+                self._failures = 0
                 self._amendments = amendments
                 self._stored, self._unrecorded_since = report, None
                 self._written_at, self._write_at = now, now + pause_s
                 self._strays = {one.name for one in (*report.services, *self._entries.values()) if one.stray}
             else:
+                self._failures += 1
                 self._is_due, self._failed_at, self._write_at = True, now, now + RETRY_S
 
         self._is_writing = True

@@ -198,6 +198,7 @@ class Runner:
         self._announced = Signals(present, entries)
         if self._snapshot is None:
             return
+        are_same = are_same and before.cannot_report == self._announced.cannot_report
         for name, service in self.services.items():
             if not are_same or before.about(name) != self._announced.about(name):
                 service.place(Placement(self._snapshot, present, name, service.definition, self._announced))
@@ -237,7 +238,13 @@ class Runner:
 
     def entry(self) -> bytes:
         """Return what this runner's entry in the member record should be now."""
-        return as_entry(self._process.me.instance, sendable(self._signals(), self.services, self._polled_at))
+        signals = sendable(self._signals(), self.services, self._polled_at)
+        return as_entry(self._process.me.instance, signals, cannot_report=self.cannot_report)
+
+    @property
+    def cannot_report(self) -> bool:
+        """Whether the store keeps refusing this node's report."""
+        return bool(self.services) and self._reporter.is_refused
 
     def owned(self, now: float) -> list[Service]:
         """Return the services that this node owns and manages. Those frozen by maintenance mode are unmanaged."""

@@ -29,6 +29,7 @@ from totemd.releases import PREVIOUS
 
 NO_RUNNER: Final = "totemd-services is not running on that node"
 NOT_EXAMINED: Final = UNEXAMINED.obstacle
+CANNOT_REPORT: Final = "its totemd-services cannot write its report to the shared files: see its journal"
 DRAINED: Final = "the node is drained"
 SHUTTING_DOWN: Final = "the node is shutting down"
 TOO_OLD: Final = f"its totemd-services is older than release {PREVIOUS}: upgrade the node"
@@ -96,8 +97,12 @@ class Eligibility:
         if exclusion := self._exclusion(nodeid):
             return exclusion
         if bar := bar_among(self.conditions(nodeid)):
-            return bar.text
+            return self._unless_refused(nodeid, bar.text)
         return self._doubts.get(nodeid, "")
+
+    def _unless_refused(self, nodeid: NodeId, reason: str) -> str:
+        """Return a reason that rests on the node's report, unless that is known to be outdated."""
+        return CANNOT_REPORT if nodeid in self._sightings.refused else reason
 
     def conditions(self, nodeid: NodeId) -> tuple[Condition, ...]:
         """Return what a node reports, apart from the warnings that are acknowledged."""
@@ -134,7 +139,7 @@ class Eligibility:
             return ban
         report = self._sightings.reports.get(nodeid)
         if report is None:
-            return NO_RUNNER
+            return self._unless_refused(nodeid, NO_RUNNER)
         if report.is_too_old:
             return TOO_OLD
         fitness = self._sightings.fitness.get(nodeid)
@@ -148,7 +153,7 @@ class Eligibility:
         if copy := self.why_second_copy(nodeid):
             return copy
         if fitness is None:
-            return NOT_EXAMINED
+            return self._unless_refused(nodeid, NOT_EXAMINED)
         return ""
 
     def lacks_runner(self, nodeid: NodeId) -> bool:

@@ -19,6 +19,8 @@ class Sightings:
     ) -> None:
         self.reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
         """The reports that count, by node."""
+        self.refused = {present[instance] for instance in announced.cannot_report if instance in present}
+        """The nodes whose runner cannot write its report, which is therefore missing or outdated."""
         self.signals = announced.about(name)
         """The signals about the service, by runner."""
         self.ended = {instance: signal.ended for instance, signal in self.signals.items() if signal.ended}
