@@ -15,7 +15,7 @@ from totemd.config.quorum import PEER_EXPECTED_VOTES_MAX
 from totemd.config.transport import link_port
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.diagnosis.doctor.network import PORT_DISTANCE
-from totemd.files.core import entry, leased_files, locks, messages, pending, retention, rights, state
+from totemd.files.core import entry, leased_files, locks, messages, pending, quotas, retention, rights, state
 from totemd.files.core.tree import Limits
 from totemd.files.mount import rescue
 from totemd.files.store import database, history_requests, interface, outbox, server, watching
@@ -191,6 +191,7 @@ FILES: Final[Rows] = (
         count(Limits().entries),
         f"`totemctl files limits --entries N` raises it, up to {count(state.LIMITS_MAX.entries)}",
     ),
+    ("Directories with a [quota](files.md#quotas)", count(quotas.QUOTAS_MAX), ""),
     ("Replicas", count(state.REPLICAS_MAX), ""),
     ("Length of a path", size(entry.PATH_BYTES_MAX), f"{size(entry.NAME_BYTES_MAX)} for each name"),
     ("Directory depth", count(entry.DEPTH_MAX), ""),
@@ -314,7 +315,7 @@ HTTP_API: Final[Rows] = (
 
 SECTIONS: Final = (
     ("Cluster and daemon", "", CLUSTER),
-    ("Shared files", "See also [what a full store needs](files.md#limits).", FILES),
+    ("Shared files", "The cluster's own records have [reserved room](files.md#limits) beyond these.", FILES),
     (
         "Clients of the shared files",
         'These apply on each node. "User" means a user other than root.',

@@ -33,6 +33,7 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
         "files.restoring",
         "files.archives",
         "files.importing",
+        "files.space",
         "files.replicas",
     ),
     "services": (

@@ -68,6 +68,7 @@ RIGHTS: Final = {
     "files_get": Right("viewer"),
     "files_list": Right("viewer"),
     "files_read": Right("viewer"),
+    "files_usage": Right("viewer"),
     "files_watch": Right("viewer"),
     "untrack": Right("viewer"),
     "lock_list": Right("viewer"),
@@ -92,6 +93,7 @@ RIGHTS: Final = {
     "network_test": Right("operator"),
     "unit_log": Right("oncall"),
     "service_steer": Right("oncall"),
+    "files_quota": Right("admin"),
     "files_backup": Right("admin"),
     "service_change": Right("admin"),
 }

@@ -10,6 +10,7 @@ from totemd.client.errors import Refused
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE
 from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.secrecy import is_marked
+from totemd.files.reserved import QUOTAS
 from totemd.record import record
 
 BATCH_BYTES: Final = 512 * 1024
@@ -78,6 +79,8 @@ class Uploader:
         others = [path for path, item in wanted.items() if item.kind != DIRECTORY]
         # The sort must be stable, because a compressed archive is slow to read out of order.
         others.sort(key=lambda path: path not in kept or wanted[path].size > kept[path].size)
+        # A directory may have been saved with more than its quota.
+        others.sort(key=lambda path: path == QUOTAS)
 
         def groups() -> Iterator[Group]:
             for path in (*remove, *sorted(other_kind)):

@@ -23,6 +23,7 @@ from totemd.diagnosis.doctor.links import check_links, each_link, named
 from totemd.diagnosis.doctor.peers import check_network
 from totemd.diagnosis.doctor.report import ReportLine, as_problem, line_of, unknown
 from totemd.diagnosis.finding import Finding, found
+from totemd.diagnosis.health.measure import with_usage
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.names import names_of
 from totemd.diagnosis.startup import cannot_start, missing_address
@@ -170,7 +171,7 @@ def check_files() -> Iterator[Finding]:
         return
     try:
         with connect_store() as store:
-            yield from check_store(decode(StoreStatus, store.status()))
+            yield from check_store(with_usage(store, decode(StoreStatus, store.status())))
     except ProtocolError:
         yield unknown("files", "totemd-files replied in an unknown format")
     except TotemdClientError as error:

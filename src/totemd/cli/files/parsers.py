@@ -28,6 +28,8 @@ def _size(text: str) -> int:
         raise argparse.ArgumentTypeError(
             f"invalid size {text!r}: expected a number of bytes, or a size such as 512K, 128M or 4G"
         )
+    if int(digits) * unit > _VERSION_MAX:
+        raise argparse.ArgumentTypeError(f"invalid size {text!r}: too large")
     return int(digits) * unit
 
 
@@ -298,6 +300,50 @@ def _add_secrets(commands: Commands) -> None:
     add_path(erase)
 
 
+def _add_space(commands: Commands) -> None:
+    du = commands.add(
+        "du",
+        "cli.files.space:du",
+        "show who uses the space, by directory and by owner",
+        epilog=f"""\
+The largest come first. An entry is a file, a directory or a link.
+
+{EXIT}
+
+example:
+  totemctl files du /apps --depth 2""",
+    )
+    _add_top(du)
+    du.add_argument(
+        "--depth",
+        metavar="N",
+        type=number(0, "depth", 100),
+        default=1,
+        help="list subdirectories down to this many levels (default: 1)",
+    )
+    quota = commands.add(
+        "quota",
+        "cli.files.space:quota",
+        "list the quotas of directories, or set one",
+        epilog=f"""\
+A quota limits everything below the directory with that path, whoever writes it. Requires root.
+
+{EXIT}
+
+example:
+  totemctl files quota /apps/shop --total 10M --entries 1000""",
+    )
+    quota.add_argument("path", metavar="PATH", nargs="?", type=shared_path, help="directory (default: list all quotas)")
+    quota.add_argument("--total", dest="total_bytes", metavar="SIZE", type=_size, help="limit the total size")
+    quota.add_argument(
+        "--entries",
+        metavar="N",
+        type=number(1, "number of entries", _VERSION_MAX),
+        help="limit the number of files, links and directories",
+    )
+    quota.add_argument("--clear", action="store_true", help="remove the directory's quota")
+
+
 def _add_administration(commands: Commands) -> None:
     commands.add(
         "verify",
@@ -361,6 +407,7 @@ example:
         type=number(1, "number of entries"),
         help="set the maximum number of shared files, links and directories, up to 4000000",
     )
+    _add_space(commands)
     forget = commands.add(
         "forget",
         "cli.files.changing:forget",

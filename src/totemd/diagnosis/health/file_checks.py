@@ -1,6 +1,7 @@
 """The health checks of the replicated file system (totemd-files). They evaluate collected data and do no I/O."""
 
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import Final, TypeVar
 
 from totemd.client.records import sees_peer
@@ -11,6 +12,7 @@ from totemd.diagnosis.older import unwritable_database
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
 from totemd.files.core.survey_results import StoreReport
+from totemd.files.usage import DirectoryUsage, FileUsage
 from totemd.ids import NodeId
 from totemd.naming import listed, say
 
@@ -171,6 +173,32 @@ def space(store: StoreStatus) -> Finding:
     """Check that the replicated file system is well below its limits on total size and number of entries."""
     limits = store.limits
     usage = f"{store.entries} entries of {limits.entries}, {store.bytes} bytes of {limits.total_bytes}"
-    if store.entries <= FULL * limits.entries and store.bytes <= FULL * limits.total_bytes:
+    if not is_nearly_full(store):
         return passed(usage)
-    return found("files_space", usage=usage)
+    if store.usage is None or not store.usage.owners:
+        return found("files_space", usage=usage)
+    unit = "entries"
+    if store.bytes * limits.entries >= store.entries * limits.total_bytes:
+        unit = "bytes"
+    amount = attrgetter(unit)
+    user = max(store.usage.owners, key=amount)
+    directory = _largest_directory(store.usage, amount)
+    usage += f"; the user {printable(user.owner)} has {amount(user)} {unit}"
+    usage += f", and {printable(directory.path)} holds {amount(directory)}"
+    return found("files_space", usage=usage, user=user.owner, directory=directory.path)
+
+
+def is_nearly_full(store: StoreStatus) -> bool:
+    limits = store.limits
+    return store.entries > FULL * limits.entries or store.bytes > FULL * limits.total_bytes
+
+
+def _largest_directory(usage: FileUsage, amount: Callable[[DirectoryUsage], int]) -> DirectoryUsage:
+    """Return the deepest directory that holds most of the space, or else the largest."""
+    most = [one for one in usage.directories if 2 * amount(one) > amount(usage.total)]
+    if most:
+        return max(most, key=lambda one: len(one.path))
+    in_directories = sum(amount(one) for one in usage.directories if one.path.count("/") == 1)
+    if 2 * in_directories <= amount(usage.total):
+        return usage.total
+    return max(usage.directories, key=amount)

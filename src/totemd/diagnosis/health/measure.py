@@ -13,9 +13,11 @@ from totemd.client._files import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
+from totemd.diagnosis.health.file_checks import is_nearly_full
 from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.diagnosis.health.model import Measured, StoreStatus, Validity
 from totemd.files.core.survey_results import SurveyResults
+from totemd.files.usage import usage
 from totemd.firewall.status import UNUSED, Shared, read_shared
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model.paths import ROOT
@@ -40,6 +42,7 @@ After a shorter wait, its result is "unknown".
 TOKEN_OVERDUE_S: Final = 1.0
 POLL_MIN_S: Final = 0.005
 POLL_S: Final = 0.1
+_USAGE_DEPTH: Final = 4
 CLIENT_NAME: Final = "totemctl health"
 
 
@@ -250,6 +253,7 @@ def _measure_store(
                 commit = commit or _watch_store(files, status, timeout_s)
                 status = _settled_status(files, timeout_s)
             status = replace(status, survey=_survey(files, timeout_s, routine=True))
+            status = with_usage(files, status)
     except TotemdClientError as error:
         # Other users have lower limits, so only a refusal of root shows that the store takes no clients.
         if isinstance(error, Refused) and error.code == "no_resources" and os.geteuid() == 0:
@@ -264,6 +268,14 @@ def _measure_store(
 
         return store_absence(socket, error), None, None
     return passed("totemd-files answers"), status, commit
+
+
+def with_usage(files: Files, status: StoreStatus) -> StoreStatus:
+    """Add who uses the space, if the files are nearly full. The warning does without if the store does not tell."""
+    if is_nearly_full(status):
+        with suppress(TotemdClientError):
+            return replace(status, usage=files.call(usage("/", _USAGE_DEPTH)))
+    return status
 
 
 def _survey(files: Files, timeout_s: float, *, routine: bool) -> SurveyResults | None:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Final
 from totemd.client.records import HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.files.core.survey_results import StoreReport, SurveyResults
+from totemd.files.usage import FileUsage
 from totemd.firewall.status import UNUSED, Shared
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.forecast.voters import Voters
@@ -72,6 +73,8 @@ class StoreStatus:
     """The version including uncommitted changes. Older stores report that as `version`."""
     exposes_secrets: bool = False
     """Whether there are secret files although the ring is unencrypted."""
+    usage: FileUsage | None = None
+    """Who uses the space. Health checks ask only if the files are nearly full."""
 
     @property
     def offline(self) -> tuple[NodeId, ...]:

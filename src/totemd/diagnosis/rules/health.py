@@ -239,9 +239,9 @@ RULES: Final = {
         "check the disk's latency and errors on that node: iostat -x 1; dmesg",
     ),
     "files_space": Rule(
-        "the shared files have nearly reached their quota: {usage}",
-        "delete unneeded files or raise the limit: {command}",
-        "totemctl files limits",
+        "the shared files have nearly reached their limit: {usage}",
+        "delete unneeded files, or raise the limit with `totemctl files limits`. To see who uses the space: {command}",
+        "totemctl files du",
     ),
     "files_wear": Rule(
         "{path} (owner {owner})" + _REWRITTEN,

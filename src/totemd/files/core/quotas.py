@@ -24,7 +24,7 @@ _OWN_TOPS: Final = frozenset(split(room.path) for room in ROOMS)
 def obstacle(names: Names) -> str:
     """Return why this directory cannot have a quota, or ""."""
     if any(top[: len(names)] == names[: len(top)] for top in _OWN_TOPS):
-        return "it holds the cluster's own records, which no quota may limit"
+        return "it holds the cluster's own records; `totemctl files limits` limits all files"
     if any("\n" in name for name in names):
         return "its name has a line break"
     return ""
@@ -61,7 +61,7 @@ class Quotas:
 
     def of(self, tree: TreeQueries) -> Mapping[Names, Amount]:
         """Return the quotas by directory. A file that another user than root can write has none."""
-        entry = tree.names_in(ROOT).get(QUOTAS[1:])
+        entry = tree.get(tree.child(ROOT, QUOTAS[1:]))
         data = b""
         if entry is not None and entry.kind == FILE and is_root_only(entry):
             data = entry.data

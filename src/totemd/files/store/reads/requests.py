@@ -8,11 +8,13 @@ from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, ROOT, Entry, check_name, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.locks import Lock
+from totemd.files.core.quotas import Quotas
 from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
 from totemd.files.core.secrecy import Secrecy, is_secret, plain_group
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
+from totemd.files.store.reads.usage import usage_below
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Handler, Request, optional
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, shown
 
@@ -55,6 +57,16 @@ class ReadRequests(Handler):
             free_bytes = max(0, tree.limits.total_bytes - tree.bytes)
             return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": free_bytes}
         return found
+
+    async def usage(self, given: Arguments, ident: int) -> Answer:
+        """Return the bytes and entries below a directory, by subdirectory and by owner."""
+        tree = self._store.view.tree
+        top = self._requested_entry(given)
+        if top.kind != DIRECTORY:
+            raise FileError("not_a_directory", f"{self._path(top)} is not a directory")
+        check(self._caller, tree, top, READ | SEARCH)
+        state = self._store.state
+        return await usage_below(tree, top, self._caller, given["depth"], state.tree.limits, Quotas().of(tree))
 
     def get(self, given: Arguments, ident: int) -> Answer:
         """Return the metadata and content of the requested file."""
@@ -243,6 +255,7 @@ READ_REQUESTS: Final = (
         for_root=True,
         scope=_copy_scope,
     ),
+    Request("files_usage", (_PATH, optional("depth", NUMBER, 1)), ReadRequests.usage, waits=True),
     Request("lock_list", (AFTER, *_CONSISTENT), ReadRequests.locks, scope=lambda given: LOCKS),
 )
 
