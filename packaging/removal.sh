@@ -319,6 +319,8 @@ purge_node() {
     release_firewall
     rm -rf /var/lib/totemd /var/lib/totemd-files /var/lib/totemd-web /var/lib/totemd-alerts /var/log/totemd
     rm -rf /var/cache/totemd-web /var/lib/totemd-witness /var/lib/totemd-services "$stopped_by_removal"
+    # A removal keeps the socket directories, so that containers reach a totemd that is installed again.
+    rm -rf /run/totemd /run/totemd-files
     for unit in totemd totemd-files totemd-files-mount totemd-web totemd-alerts totemd-witness; do
         rm -f "$unit_settings"/*.wants/"$unit.service"
     done

@@ -22,6 +22,7 @@ UNITS = (
     *("totemd-alerts.service", "totemd-alerts-run.socket", "totemd-alerts-run@.service"),
     *("totemd-services.service", "totemd-services.path", "totemd-services-shutdown.service", "totemd-web.path"),
     *("totemd-firewall.service", "totemd-firewall.path", "totemd-firewall.timer", "totemd-firewall-boot.service"),
+    "totemd-tidy@.service",
 )
 pytestmark = [pytest.mark.systemd, pytest.mark.long]
 
