@@ -7,10 +7,14 @@ Writes and consistent reads of the shared files must be linearizable, and no rea
 import os
 import secrets
 import shutil
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from totemd.client import _update
+from totemd.client._cache.subtree import Subtree
+from totemd.client.files import ChangeState
 from totemd_chaos.file_histories import Took
 from totemd_chaos.file_programs import FilePrograms
 from totemd_chaos.file_reads import WEIGHTS
@@ -42,6 +46,7 @@ def endure(kinds: str, seconds: float, **options: Any) -> None:
     assert all(one.deliveries > one.accepted for one in result.rounds)
     assert all(one.asked for one in result.rounds)
     assert {how for one in result.rounds for how in one.views} >= {*WEIGHTS, "watch", "consistent get"}
+    assert {what for one in result.rounds for what in one.recipes} >= {"update", "cache"}
 
 
 def test_totemd_endures_chaos() -> None:
@@ -72,6 +77,29 @@ def test_a_run_that_ends_without_quorum_still_judges_its_histories(monkeypatch: 
     assert any(text.startswith("files: after the faults") for text in result.violations)
     verdicts = [text for text in result.violations if text.startswith(("linearizable", "committed", "one version"))]
     assert [text.split(":")[1] for text in verdicts] == [" lock planted"]
+
+
+def test_the_checker_finds_a_naive_retry(monkeypatch: pytest.MonkeyPatch) -> None:
+    def assume_failure(*_: object) -> Iterator[float]:
+        yield 0.0
+        return ChangeState("not_done", "", 0)
+
+    monkeypatch.setattr(_update, "_outcome", assume_failure)
+    result = play("TTT", 10.0, **ONLY_CUTS)
+    shutil.rmtree(result.kept, ignore_errors=True)
+    assert any(text.startswith("linearizable: ") and "/updated: " in text for text in result.violations)
+
+
+def test_the_checker_finds_a_cache_that_does_not_notice_a_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+    def assume_quorum(_: Subtree) -> Iterator[float]:
+        yield 0.0
+        return ""
+
+    monkeypatch.setattr(Subtree, "_confirm", assume_quorum)
+    # The run ends after the first round with a violation.
+    result = play("TTT", 75.0, **ONLY_CUTS)
+    shutil.rmtree(result.kept, ignore_errors=True)
+    assert any(text.startswith("linearizable: ") and "-recipes/" in text for text in result.violations)
 
 
 def test_the_checker_finds_the_uncommitted_reads_of_the_third_release() -> None:

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from fake_daemon import SILENCE, FakeDaemon, FakeRefusal
+from fake_daemon import FakeDaemon
 from lonely_files import LonelyFiles
+from lossy_socket import REPLY, LossySocket
 from totemd.client import open_files
 
 pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
@@ -82,16 +83,14 @@ def test_service_discovery_lists_the_servers_that_are_alive(tmp_path, monkeypatc
                     assert follower.stdout.readline() == "servers: {}\n"
 
 
-def test_the_counter_does_not_deny_or_repeat_an_undecided_addition(tmp_path):
-    def undecided(connection, ident, _):
-        connection.send({"id": ident, "error": {"code": "open", "message": "no answer", "change": "00-1"}})
-        return SILENCE
-
-    with FakeDaemon(tmp_path / "socket") as store, running("replicated_counter.py", store.path) as counter:
-        store.on("files_watch", {"version": 1})
-        store.on("files_get", FakeRefusal("not_found"))
-        store.on("files_outcome", {"state": "done", "code": "", "version": 2})
-        store.handlers["files_change"] = undecided
+def test_the_counter_does_not_deny_or_repeat_an_addition_whose_reply_is_lost(tmp_path):
+    with (
+        LonelyFiles(tmp_path / "one") as lonely,
+        LossySocket(tmp_path / "lossy", lonely.socket, lambda: REPLY) as lossy,
+        running("replicated_counter.py", lossy.path) as counter,
+        open_files(lonely.socket) as files,
+    ):
+        assert counter.stdout.readline() == "value: 0\n"
         print("5\nend", file=counter.stdin, flush=True)
-        assert {counter.stdout.readline() for _ in range(2)} == {"value: 0\n", "a number, please\n"}
-        assert [do for do, _ in store.seen].count("files_change") == 1
+        assert sorted(counter.stdout.readline()[:8] for _ in range(2)) == ["end is n", "value: 5"]
+        assert (files.get("/counter").data, lossy.lost) == (b"5", 1)

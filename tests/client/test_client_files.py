@@ -44,7 +44,7 @@ def methods(kind):
 
 def test_both_clients_have_the_same_api():
     ours, theirs = methods(Files), methods(AsyncFiles)
-    only = {"open", "close", "has_ended", "call", "copy", "persist", "lock", "lease", "watch"}
+    only = {"open", "close", "has_ended", "call", "copy", "persist", "lock", "lease", "watch", "cache"}
     assert set(ours) - only == set(theirs) - only
     for name in set(ours) - only:
         assert inspect.signature(ours[name]) == inspect.signature(theirs[name]), name

@@ -30,6 +30,9 @@ if TYPE_CHECKING:
         Tracker,
         open_client,
     )
+    from totemd.client._cache.asynchronous import AsyncCache
+    from totemd.client._cache.blocking import Cache
+    from totemd.client._cache.subtree import Snapshot
     from totemd.client._election.api import AsyncElection, Election, LeaderWatch
     from totemd.client._election.candidate import Leadership
     from totemd.client._election.observer import Leader
@@ -38,6 +41,7 @@ if TYPE_CHECKING:
     from totemd.client._locks.acquisition import Lease
     from totemd.client._locks.asynchronous import AsyncLease
     from totemd.client._locks.blocking import Lock
+    from totemd.client._update import FileUpdate
     from totemd.client.api_tokens import ApiToken
     from totemd.client.config_records import (
         ChangeOutcome,
@@ -130,10 +134,12 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ApiToken",
+    "AsyncCache",
     "AsyncElection",
     "AsyncFiles",
     "AsyncLease",
     "AsyncWatch",
+    "Cache",
     "CannotConnect",
     "Cause",
     "ChangeOutcome",
@@ -160,6 +166,7 @@ __all__ = [
     "FileEntry",
     "FileFault",
     "FileTree",
+    "FileUpdate",
     "Files",
     "ForcedVotes",
     "Group",
@@ -211,6 +218,7 @@ __all__ = [
     "RingId",
     "Shortage",
     "SlowClient",
+    "Snapshot",
     "Status",
     "Subscription",
     "Synchronized",
@@ -240,6 +248,7 @@ _BLOCKING_MODULES = (
     "api_tokens",
     "files",
     "_locks.acquisition",
+    "_cache.subtree",
     "_files",
 )
 _ANYIO_MODULES = ("_async", "_files_async", "_election.api")

@@ -8,13 +8,16 @@ from dataclasses import replace
 from typing import TypeVar
 
 from totemd.client import _plans, files
-from totemd.client._address import address
+from totemd.client._address import Arrival, address
 from totemd.client._blocking_connection import BlockingConnection, Closing, Open, Subscription
+from totemd.client._cache.blocking import Cache
+from totemd.client._cache.subtree import STALE_AFTER_S
 from totemd.client._locks.acquisition import NEW_NAME
 from totemd.client._locks.blocking import Lock
 from totemd.client._locks.keeper import Keeper
 from totemd.client._methods import answered
-from totemd.client._plans import ANSWER_S, LEASE_S, RETRY_DELAY_S, Plan, reply_timeout_s
+from totemd.client._plans import ANSWER_S, LEASE_S, RETRY_DELAY_S, Plan, Step, reply_timeout_s
+from totemd.client._update import UPDATE_TIMEOUT_S, FileUpdate, Function, update
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.protocol import ClientProtocol
@@ -25,7 +28,11 @@ T = TypeVar("T")
 
 
 def open_files(
-    path: str | os.PathLike[str] | None = None, *, name: str = "python", timeout_s: float = ANSWER_S
+    path: str | os.PathLike[str] | None = None,
+    *,
+    name: str = "python",
+    timeout_s: float = ANSWER_S,
+    wait_s: float | None = 0.0,
 ) -> "Files":
     """Connect to the local replica of the shared files, or raise CannotConnect.
 
@@ -34,10 +41,17 @@ def open_files(
 
     `timeout_s` is how long to wait for each reply, on top of any timeout in the request itself. When that time is up,
     the request raises ConnectionLost.
+
+    `wait_s` is how long to wait for a totemd-files that has not started yet (None: without limit).
     """
+    arrival = Arrival(wait_s)
     found = files_at(path, name, timeout_s)
-    found.open()
-    return found
+    while True:
+        try:
+            found.open()
+            return found
+        except CannotConnect as error:
+            time.sleep(arrival.pause_s(error))
 
 
 def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> "Files":
@@ -133,13 +147,14 @@ class Files(Closing):
     def _run_plan(self, plan: Plan[T]) -> T:
         """Run an operation that needs several requests, such as a paged listing, and return its result."""
         with self._turn:
-            try:
-                request = next(plan)
-                while True:
-                    request = plan.send(self.call(request))
-            except StopIteration as end:
-                result: T = end.value
-                return result
+            return _plans.run(plan, self._perform)
+
+    def _perform(self, step: Step) -> object:
+        if isinstance(step, Request):
+            return self.call(step)
+        assert isinstance(step, float)
+        time.sleep(step)
+        return None
 
     # These methods take their signatures and docstrings from `files`.
     status = answered(files.status)
@@ -182,6 +197,28 @@ class Files(Closing):
         changes, pass the result's `version` to `watch` as `since`.
         """
         return self._run_plan(_plans.read_tree(path, consistent=consistent))
+
+    def update(
+        self, path: str, function: Function, *, mode: int | None = None, timeout_s: float | None = UPDATE_TIMEOUT_S
+    ) -> FileUpdate:
+        """Replace a file's content with `function(content)`, exactly once. A missing file's content is None.
+
+        After a conflict, `function` is called again with the newer content, so it must have no side effects. If it
+        raises an exception, nothing is written. `mode` applies only to a new file.
+
+        Conflicts, lost connections and a lack of quorum are retried for `timeout_s` (None: without limit). Raises
+        NotApplied if the file was not updated, and Undecided if that cannot be found out.
+        """
+        # Other threads keep their turns, since no step depends on the connection of the one before.
+        return _plans.run(update(path, function, mode, timeout_s), self._perform)
+
+    def cache(self, path: str, *, stale_after_s: float = STALE_AFTER_S) -> Cache:
+        """Keep the files at and below `path` in memory: `with files.cache("/web") as cache`.
+
+        `cache.snapshot()` then returns them all at one version, and says whether it is stale: that is, whether it may
+        lack writes that are older than `stale_after_s`. The cache reconnects by itself. `path` need not exist.
+        """
+        return Cache(self._connect, path, stale_after_s)
 
     def copy(self) -> Iterator[FileEntry]:
         """Yield a consistent copy of the whole replicated file system, including file contents. Requires root.

@@ -2,21 +2,24 @@
 
 import os
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
 import anyio
 
 from totemd.client import _plans, files
-from totemd.client._address import address
+from totemd.client._address import Arrival, address
 from totemd.client._async import BaseClient, Subscription, connected
+from totemd.client._cache.asynchronous import AsyncCache, caching
+from totemd.client._cache.subtree import STALE_AFTER_S
 from totemd.client._files import connector
 from totemd.client._locks.acquisition import NEW_NAME
 from totemd.client._locks.asynchronous import AsyncLease, close, holding
 from totemd.client._locks.keeper import Keeper
 from totemd.client._methods import awaited
-from totemd.client._plans import LEASE_S, Plan, reply_timeout_s
-from totemd.client.errors import NotSent
+from totemd.client._plans import LEASE_S, Plan, Step, reply_timeout_s
+from totemd.client._update import UPDATE_TIMEOUT_S, FileUpdate, Function, update
+from totemd.client.errors import CannotConnect, ConnectionLost, NotSent
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
@@ -92,13 +95,17 @@ class AsyncFiles(BaseClient):
         if self._is_inherited():
             async with self._own() as own:
                 return await own._run_plan(plan)
-        try:
-            request = next(plan)
-            while True:
-                request = plan.send(await self.call(request))
-        except StopIteration as end:
-            result: T = end.value
-            return result
+        return await _plans.run_async(plan, self._perform)
+
+    async def _perform(self, step: Step) -> object:
+        if isinstance(step, Request):
+            return await self.call(step)
+        assert isinstance(step, float)
+        if self._failure is not None:
+            # No attempt can help any more. The failure itself could be taken for the refusal of an earlier write.
+            raise ConnectionLost(str(self._failure))
+        await anyio.sleep(step)
+        return None
 
     # These methods take their signatures and docstrings from `files`.
     status = awaited(files.status)
@@ -143,6 +150,27 @@ class AsyncFiles(BaseClient):
         changes, pass the result's `version` to `watch` as `since`.
         """
         return await self._run_plan(_plans.read_tree(path, consistent=consistent))
+
+    async def update(
+        self, path: str, function: Function, *, mode: int | None = None, timeout_s: float | None = UPDATE_TIMEOUT_S
+    ) -> FileUpdate:
+        """Replace a file's content with `function(content)`, exactly once. A missing file's content is None.
+
+        After a conflict, `function` is called again with the newer content, so it must have no side effects. If it
+        raises an exception, nothing is written. `mode` applies only to a new file.
+
+        Conflicts, lost connections and a lack of quorum are retried for `timeout_s` (None: without limit). Raises
+        NotApplied if the file was not updated, and Undecided if that cannot be found out.
+        """
+        return await self._run_plan(update(path, function, mode, timeout_s))
+
+    def cache(self, path: str, *, stale_after_s: float = STALE_AFTER_S) -> AbstractAsyncContextManager[AsyncCache]:
+        """Keep the files at and below `path` in memory: `async with files.cache("/web") as cache`.
+
+        `cache.snapshot()` then returns them all at one version, and says whether it is stale: that is, whether it may
+        lack writes that are older than `stale_after_s`. The cache reconnects by itself. `path` need not exist.
+        """
+        return caching(lambda: connected(AsyncFiles(self._path, self._name, reconnect=False)), path, stale_after_s)
 
     async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
         """Return the old versions of the entries at or below `path` that were changed or removed after `time_ns`.
@@ -197,17 +225,24 @@ class AsyncFiles(BaseClient):
 
 @asynccontextmanager
 async def open_files_async(
-    path: str | os.PathLike[str] | None = None, *, name: str = "python"
+    path: str | os.PathLike[str] | None = None, *, name: str = "python", wait_s: float | None = 0.0
 ) -> AsyncIterator[AsyncFiles]:
     """Connect to the local replica of the shared files: `async with open_files_async() as files`.
 
     `path` defaults to TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock. `name` identifies this client to
-    totemd-files. The first connection is attempted once and may raise CannotConnect. After that, the client reconnects
-    automatically.
+    totemd-files. If totemd-files has not started within `wait_s` (None: no limit), this raises CannotConnect. Once
+    connected, the client reconnects automatically.
     """
+    arrival = Arrival(wait_s)
     client = AsyncFiles(address(path, TOTEMD_FILES), name, reconnect=True)
     try:
-        async with connected(client):
+        async with AsyncExitStack() as stack:
+            while True:
+                try:
+                    await stack.enter_async_context(connected(client))
+                    break
+                except CannotConnect as error:
+                    await anyio.sleep(arrival.pause_s(error))
             yield client
     finally:
         await close(client._keeper)

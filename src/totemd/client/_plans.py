@@ -1,19 +1,31 @@
 """Client operations on the shared files that take several requests, such as listing a large directory.
 
 They do no IO, so both the async and the blocking client can use them. Each is a generator (a plan) that yields the
-requests to send. The client resumes the generator with each reply.
+steps to take: a request to send, the seconds to pause, or `Changes`. The client resumes the generator with each step's
+result, or throws its error into it.
 """
 
-from collections.abc import Generator
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Final, TypeAlias, TypeVar
 
 from totemd.client import files
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
 from totemd.client.files import FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.requests import Request
+from totemd.record import record
 
 T = TypeVar("T")
 
-Plan: TypeAlias = Generator[Request[Any], Any, T]
+
+@record
+class Changes:
+    """The step that takes all events which a watch has received, and waits up to `wait_s` for the first."""
+
+    wait_s: float
+
+
+Step: TypeAlias = Request[Any] | float | Changes
+Plan: TypeAlias = Generator[Step, Any, T]
 
 LEASE_S: Final = 20.0
 """The default lease time of a cluster lock, in seconds. A lock that is not renewed for this long expires."""
@@ -36,6 +48,45 @@ def reply_timeout_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
         if isinstance(time_s, (int, float)) and time_s > 0:
             answer_s += time_s
     return answer_s
+
+
+def is_transient(error: TotemdClientError) -> bool:
+    """Return whether a request that has failed with `error` may succeed a moment later."""
+    if isinstance(error, Refused):
+        return error.code in ("no_quorum", "busy", "no_resources")
+    return isinstance(error, ConnectionLost | CannotConnect)
+
+
+def run(plan: Plan[T], perform: Callable[[Step], object]) -> T:
+    """Take the steps of `plan` with `perform`, and return its result."""
+    try:
+        step = next(plan)
+        while True:
+            try:
+                reply = perform(step)
+            except TotemdClientError as error:
+                step = plan.throw(error)
+            else:
+                step = plan.send(reply)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+async def run_async(plan: Plan[T], perform: Callable[[Step], Awaitable[object]]) -> T:
+    """Like `run`, for the async client."""
+    try:
+        step = next(plan)
+        while True:
+            try:
+                reply = await perform(step)
+            except TotemdClientError as error:
+                step = plan.throw(error)
+            else:
+                step = plan.send(reply)
+    except StopIteration as end:
+        result: T = end.value
+        return result
 
 
 def entries(path: str | int, *, whole: bool, consistent: bool = False) -> Plan[tuple[FileEntry, ...]]:

@@ -32,6 +32,8 @@ class Round:
     """Number of requests with an unknown outcome."""
     views: dict[str, int] = field(default_factory=dict)
     """Number of replies and watch events that were compared with the committed writes, by kind."""
+    recipes: dict[str, int] = field(default_factory=dict)
+    """Number of calls of `update` and of a cache's snapshots, by result."""
     torn: int = 0
     """Number of messages from corosync nodes that new members of a ring could not deliver."""
     violations: list[str] = field(default_factory=list)

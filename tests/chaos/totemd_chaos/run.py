@@ -18,6 +18,7 @@ from totemd.sim.history import Calm, Event, Limits, Stopping, Violation
 from totemd_chaos.checks import exit_faults, log_faults, own_ends, resource_faults, usage_of
 from totemd_chaos.file_programs import FilePrograms
 from totemd_chaos.real_nodes import torn_messages, without
+from totemd_chaos.recipe_programs import RecipePrograms
 from totemd_chaos.results import Result, Round, measure
 from totemd_chaos.ring import ChaosRing
 from totemd_chaos.schedule import CUTS, Terrain, draw_schedule
@@ -155,6 +156,7 @@ class Run:
         sockets = {nodeid: store.socket for nodeid, store in ring.stores.items()}
         try:
             programs = FilePrograms(sockets, f"{plan.seed}-{number}", released=plan.release is not None)
+            recipes = None if plan.release else RecipePrograms(sockets, f"/{plan.seed}-{number}-recipes")
         except TotemdClientError as error:
             raise LabError(f"the files cannot be changed before round {number + 1}: {error}") from None
         for phase in (lambda: ring.play(schedule, seconds, self._progress, programs.writing_on), ring.calm):
@@ -169,7 +171,7 @@ class Run:
         if formed_at is None:
             views = "; ".join(f"{node!r} {view}" for node, view in zip(ring.lab.nodes, ring.views(), strict=True))
             one.violations.append(f"one ring: not formed {one.settled_s:.0f} s after the faults: {views}")
-        one.violations += self._look_at_files(ring, programs, one)
+        one.violations += self._look_at_files(ring, programs, recipes, one)
         self._let_settle(ring, paths)
         for text in self._judge(ring, paths, calm, one):
             one.violations.append(text)
@@ -214,7 +216,9 @@ class Run:
             lambda: self._ticked(ring) and all(store.is_writable() for store in stores), self._plan.settle_s, 0.1
         )
 
-    def _look_at_files(self, ring: ChaosRing, programs: FilePrograms, one: Round) -> Iterator[str]:
+    def _look_at_files(
+        self, ring: ChaosRing, programs: FilePrograms, recipes: RecipePrograms | None, one: Round
+    ) -> Iterator[str]:
         """Check the shared files for violations."""
         if not self._has_files(ring):
             yield f"files: they cannot be changed everywhere {self._plan.settle_s:.0f} s after the faults"
@@ -222,6 +226,10 @@ class Run:
         one.asked, one.unanswered = programs.histories.count()
         self._progress(f"files and locks: judged {one.asked} answers and {len(programs.histories.views)} reads")
         one.views = dict(Counter(view.how for view in programs.histories.views))
+        if recipes is not None:
+            found += recipes.end()
+            one.recipes = dict(recipes.tally)
+            self._progress(f"update and cache: judged {one.recipes}")
         for text in (*found, *differences(ring.stores.values())):
             self._progress(f"VIOLATION: {text}")
             yield text

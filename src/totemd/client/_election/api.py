@@ -1,7 +1,7 @@
 """The client API for leader elections: `Election` for blocking code, `AsyncElection` for asyncio and trio."""
 
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from typing import Final, Self, TypeVar
@@ -10,12 +10,13 @@ import anyio
 from anyio.abc import TaskStatus
 from anyio.from_thread import BlockingPortal
 
+from totemd.client._address import Arrival
 from totemd.client._background import in_background
 from totemd.client._contending import Socket
 from totemd.client._election.candidate import Candidate, Leadership
 from totemd.client._election.observer import Leader, Observer
 from totemd.client._election.state import ElectionState
-from totemd.client.errors import CannotConnect, Refused
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.protocol import inherited
 from totemd.client.sockets import this_process
 from totemd.documents import InvalidDocument
@@ -40,6 +41,7 @@ class _BaseElection:
         stop_s: float = STOP_S,
         socket: Socket = None,
         files_socket: Socket = None,
+        wait_s: float | None = 0.0,
     ) -> None:
         self._terms = Terms(float(grace_s), float(stop_s))
         try:
@@ -48,6 +50,16 @@ class _BaseElection:
             raise ValueError(str(error)) from None
         self._state = ElectionState(path, socket, files_socket)
         self._nodeid: NodeId | None = None
+        self._wait_s = wait_s
+
+    async def _once_started(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeat `attempt` for `wait_s`, while totemd or totemd-files is not running."""
+        arrival = Arrival(self._wait_s)
+        while True:
+            try:
+                return await attempt()
+            except (CannotConnect, ConnectionLost) as error:
+                await anyio.sleep(arrival.pause_s(error))
 
     @asynccontextmanager
     async def _campaign(self, value: str, timeout_s: float | None, *, cancels: bool) -> AsyncIterator[Leadership]:
@@ -56,30 +68,47 @@ class _BaseElection:
         if len(value) > ELECTION_VALUE_MAX:
             raise ValueError(f"a leader's value may have at most {ELECTION_VALUE_MAX} characters, not {len(value)}")
         if self._nodeid is None:
-            self._nodeid, _, _ = await self._state.probe()
+            self._nodeid, timeout_s = await self._first_contact(timeout_s)
         candidate = Candidate(self._state, self._nodeid, self._terms, value)
         async with candidate.campaign(timeout_s, cancels=cancels) as leadership:
             yield leadership
 
+    async def _first_contact(self, timeout_s: float | None) -> tuple[NodeId, float | None]:
+        """Return this node's id, and what a wait for the node has left of a campaign's `timeout_s`."""
+        if self._wait_s == 0:
+            return (await self._state.probe())[0], timeout_s
+        began = anyio.current_time()
+        with anyio.move_on_after(timeout_s):
+            nodeid, _, _ = await self._once_started(self._state.probe)
+            spent_s = anyio.current_time() - began
+            return nodeid, None if timeout_s is None else max(0.0, round(timeout_s - spent_s, 1))
+        raise TimeoutError(
+            f"not elected leader of {self._state.path} within {timeout_s:g} s: totemd or totemd-files is not running"
+        )
+
     @asynccontextmanager
     async def _watch(self) -> AsyncIterator[AsyncIterator[Leader | None]]:
+        observer = await self._once_started(self._observer)
+        async with in_background(observer.run):
+            yield observer
+
+    async def _observer(self) -> Observer:
         try:
             _, found, version = await self._state.probe()
-            observer = Observer(self._state, found, version)
+            return Observer(self._state, found, version)
         except (Refused, CannotConnect) as error:
             # The daemon admits only some users, whereas totemd-files serves everyone who may read the election's file.
             if not self._state.is_denied(error) or (known := await self._state.probe_store()) is None:
                 raise
-            observer = Observer(self._state, *known, asks_store=True)
-        async with in_background(observer.run):
-            yield observer
+            return Observer(self._state, *known, asks_store=True)
 
 
 class AsyncElection(_BaseElection):
     """A leader election for asyncio and trio. At most one process in the cluster is the leader at any time.
 
-    Create it as `AsyncElection(path, grace_s=3, stop_s=2, socket=None, files_socket=None)`. `path` names a shared file,
-    which the first leader creates. The sockets default to those of `open_client` and `open_files`.
+    Create it as `AsyncElection(path, grace_s=3, stop_s=2, socket=None, files_socket=None, wait_s=0)`. `path` names a
+    shared file, which the first leader creates. The sockets default to those of `open_client` and `open_files`.
+    `wait_s` is how long to wait for a totemd or totemd-files that has not started yet (None: without limit).
 
     If the daemon stops confirming quorum, the leader keeps its role for `grace_s` seconds, and must then stop within
     `stop_s` seconds. Each timeout may be from 0.5 to 3600.
@@ -93,14 +122,14 @@ class AsyncElection(_BaseElection):
         election's `stop_s` timeout.
 
         Raises TimeoutError if not elected within `timeout_s`, and Refused without the necessary permissions. If totemd
-        or totemd-files is not running, the first campaign raises CannotConnect, but later campaigns wait.
+        or totemd-files is not running, the first campaign raises CannotConnect after `wait_s`. Later ones wait.
         """
         return self._campaign(value, timeout_s, cancels=True)
 
     async def leader(self) -> Leader | None:
         """Return the current leader, or None if no leader is connected or this node has no quorum.
 
-        Raises CannotConnect if totemd or totemd-files cannot be reached.
+        Raises CannotConnect if totemd or totemd-files cannot be reached within `wait_s`.
         """
         async with self.watch() as leaders:
             return await anext(leaders)
@@ -147,8 +176,9 @@ class LeaderWatch:
 class Election(_BaseElection):
     """A leader election for blocking code. At most one process in the cluster is the leader at any time.
 
-    Create it as `Election(path, grace_s=3, stop_s=2, socket=None, files_socket=None)`. `path` names the shared file
-    that records who the leader is; the first leader creates the file. The election's IO runs in a background thread.
+    Create it as `Election(path, grace_s=3, stop_s=2, socket=None, files_socket=None, wait_s=0)`. `path` names the
+    shared file that records who the leader is; the first leader creates the file. `wait_s` is how long to wait for a
+    totemd or totemd-files that has not started yet (None: without limit). The IO runs in a background thread.
 
     If the leader's node loses quorum or its daemon stops answering, the leader keeps its role for `grace_s` seconds. It
     must then stop within `stop_s` seconds.
@@ -166,7 +196,7 @@ class Election(_BaseElection):
         LeadershipLost after a loss. Keep each action shorter than the election's `stop_s` timeout.
 
         Raises TimeoutError if not elected within `timeout_s`, and Refused without the necessary permissions. If totemd
-        or totemd-files is not running, the first campaign raises CannotConnect, but later campaigns wait.
+        or totemd-files is not running, the first campaign raises CannotConnect after `wait_s`. Later ones wait.
         """
         with _in_thread(self._campaign(value, timeout_s, cancels=False)) as (_, leadership):
             yield leadership
@@ -175,7 +205,7 @@ class Election(_BaseElection):
     def leader(self) -> Leader | None:
         """Return the current leader, or None if no leader is connected or this node has no quorum.
 
-        Raises CannotConnect if totemd or totemd-files cannot be reached.
+        Raises CannotConnect if totemd or totemd-files cannot be reached within `wait_s`.
         """
         with self.watch() as leaders:
             return next(leaders)
