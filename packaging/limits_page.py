@@ -133,19 +133,24 @@ CLUSTER: Final[Rows] = (
     ("Trackers of the cmap", count(limits.CMAP_TRACKERS_MAX), f"{count(limits.QB_TRACKERS_MAX)} per connection"),
     ("Open iterators per connection", count(limits.QB_ITERATORS_MAX), f"in libcmap; {limits.ITERATIONS_MAX} in libcpg"),
     (
-        "Output buffered for one client",
+        "Output buffered for a client that does not read",
         size(limits.CLIENT_BACKLOG_BYTES_MAX),
+        f"applies after {limits.CLIENT_SILENCE_MAX_S:g} s without a read",
+    ),
+    (
+        "Output buffered for a client that reads",
+        size(limits.READING_CLIENT_BACKLOG_BYTES_MAX),
         (
-            "beyond that it is disconnected at once, wherever the sender is. "
-            "It learns that it has lost its connection, and [health](health.md#slow_clients) names it"
+            "senders are not slowed, on any node. Beyond the limit the client is disconnected, "
+            "and [health](health.md#slow_clients) names it. It gets `CutOff` with the reason, "
+            "or only `ConnectionLost` if its socket has no room for that"
         ),
     ),
     (
-        "Output buffered for one client of corosync's libraries, or for the store",
+        "The same for a client of corosync's libraries, or for the store",
         size(limits.CLIENTS_BACKLOG_BYTES_MAX),
         (
-            f"corosync has no limit, so only the next one holds. Above {size(limits.CLIENT_BACKLOG_BYTES_MAX)}, "
-            f"the client must read something every {limits.CLIENT_SILENCE_MAX_S:g} s. "
+            "corosync has no limit, so only the next one holds. "
             f"Above {size(limits.QB_UNREAD_BYTES)}, a libcpg client sends no faster than it reads"
         ),
     ),

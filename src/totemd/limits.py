@@ -98,14 +98,18 @@ FILES_BUFFER_BYTES: Final = MESSAGE_SIZE_MAX // 2
 """The buffer size requested for the replicated file system's sockets, in bytes."""
 
 CLIENT_BACKLOG_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Maximum number of bytes queued for one client. Beyond that, it is disconnected.
+"""Maximum number of bytes queued for a client that has stopped reading. Beyond that, it is disconnected."""
 
-The store and the clients of corosync's libraries may have more for as long as they keep reading.
+# A ring delivers about 70 MB/s, so this covers a pause of three seconds at its full rate.
+READING_CLIENT_BACKLOG_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Maximum number of bytes queued for a client that keeps reading. Beyond that, it is disconnected at once.
+
+For the store and the clients of corosync's libraries, only the limit for all clients holds.
 """
 
 # Far longer than any pause of a working client.
 CLIENT_SILENCE_MAX_S: Final = 30.0
-"""Seconds for which such a client with too much queued output may read nothing before the daemon disconnects it."""
+"""Seconds for which a client with too much queued output may read nothing before the daemon disconnects it."""
 
 CLIENTS_BACKLOG_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Maximum bytes queued for all clients together. Beyond that, the daemon disconnects clients of the user with the

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from totemd.client import ConnectionLost, blocking, open_files
-from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
+from totemd.client import CutOff, blocking, open_files
+from totemd.limits import READING_CLIENT_BACKLOG_BYTES_MAX
 from totemd.testing import Cluster
 from totemd_lab.waiting import wait_until
 
@@ -60,7 +60,7 @@ def test_a_slow_reader_is_named_and_bounded_although_the_sender_is_elsewhere(clu
     before_bytes = peak_bytes(near.daemon)
     with blocking.connect(near.socket, name="indexer") as reader, blocking.connect(far.socket) as sender:
         reading, sending = reader.join("events"), sender.join("events")
-        send(sending, 20)
+        send(sending, 60)
         (finding,) = expect(far, "slow_clients", ["slow_clients.behind"])
         assert f"indexer (pid {os.getpid()}, uid {os.geteuid()})" in finding["evidence"]
         assert gauge(far, 'totemd_slow_client_backlog_bytes{node_id="1"') > 10 * len(MESSAGE)
@@ -69,14 +69,14 @@ def test_a_slow_reader_is_named_and_bounded_although_the_sender_is_elsewhere(clu
         expect(far, "slow_clients", [])
 
         def read_slowly():
-            for _ in range(20):
+            for _ in range(60):
                 send(sending, 10)
                 reading.next_event(30)
 
-        with pytest.raises(ConnectionLost):
+        with pytest.raises(CutOff):
             read_slowly()
         send(sending, 50)
-    assert peak_bytes(near.daemon) - before_bytes < 2 * CLIENT_BACKLOG_BYTES_MAX
+    assert peak_bytes(near.daemon) - before_bytes < 1.25 * READING_CLIENT_BACKLOG_BYTES_MAX
     expect(far, "slow_clients", ["slow_clients.cut_off"])
 
 

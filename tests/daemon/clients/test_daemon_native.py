@@ -259,6 +259,22 @@ async def test_slow_reader_eventually_reads_the_disconnect_reason(daemon: Daemon
 
 
 @pytest.mark.trio
+@pytest.mark.usefixtures("small_backlog")
+async def test_the_reason_waits_in_the_socket_of_a_stalled_reader(
+    daemon: Daemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", 30 * len(BIG))
+    monkeypatch.setattr(clients, "DRAIN_TIMEOUT_S", 0.1)
+    await daemon.operational()
+    slow, quick = await daemon.connect(), await daemon.connect()
+    await slow.ask("cpg_join", group="g", pid=1)
+    await quick.ask("cpg_join", group="g", pid=2)
+    await quick.speak("g", 40)
+    await daemon.count(1)
+    assert (await slow.rest())[-1]["event"] == "closing"
+
+
+@pytest.mark.trio
 @pytest.mark.parametrize("way", ["half close", "malformed frame", "close"])
 async def test_client_ends_while_its_socket_is_full(daemon: Daemon, way: str) -> None:
     """Two tasks of the daemon may then want to write to it, which trio does not allow."""

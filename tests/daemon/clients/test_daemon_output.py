@@ -46,12 +46,28 @@ def test_all_arrives_in_order(steps: list[tuple[list[bytes], int]]) -> None:
     assert not output
 
 
+@given(st.lists(st.tuples(st.binary(max_size=9), st.integers(0, 12))))
+def test_discarding_leaves_whole_frames_without_a_gap(steps: list[tuple[bytes, int]]) -> None:
+    sock, output = Socket(), Output()
+    prefixes = [b""]
+    for data, room in steps:
+        sock.room = room
+        output.write([b"head", data], sock.send)
+        prefixes.append(prefixes[-1] + b"head" + data)
+    begun = sum(len(prefix) <= len(sock.taken) for prefix in prefixes)
+    output.discard()
+    sock.room = 10**6
+    output.write([], sock.send)
+    assert sock.taken in prefixes[: begun + 1]
+    assert not output
+
+
 def test_queued_output_is_not_copied() -> None:
     sock, output = Socket(), Output()
     chunks = [bytes([number]) * 5000 for number in range(100)]
     for chunk in chunks:
         output.write([chunk], sock.send)
-    assert [id(chunk) for chunk in output._chunks] == [id(chunk) for chunk in chunks]
+    assert [id(chunk) for chunk in output._chunks if chunk] == [id(chunk) for chunk in chunks]
     # Chunks are not concatenated for a socket that may be full.
     assert all(len(data) == 5000 for data in sock.offered)
     sock.room, sock.offered = 10**6, []

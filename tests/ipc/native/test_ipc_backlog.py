@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from totemd.ipc.native import backlog
 from totemd.ipc.native.backlog import Account, Backlog
-from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CMAP_VALUE_MAX
+from totemd.limits import CLIENT_SILENCE_MAX_S, CMAP_VALUE_MAX, READING_CLIENT_BACKLOG_BYTES_MAX
 from worlds.ipc_world import World
 
 ONE, ALL = 1000, 2500
@@ -29,7 +29,8 @@ steps = st.lists(st.tuples(st.integers(0, 5), st.integers(-700, 700)), max_size=
 @given(steps=steps)
 def test_the_client_with_the_largest_backlog_is_disconnected(steps: list[tuple[int, int]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", ONE)
+        patch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", ONE // 2)
+        patch.setattr(backlog, "READING_CLIENT_BACKLOG_BYTES_MAX", ONE)
         patch.setattr(backlog, "CLIENTS_BACKLOG_BYTES_MAX", ALL)
         together = Backlog(Clock())
         cut: dict[int, str] = {}
@@ -142,11 +143,20 @@ def test_only_the_store_may_exceed_the_limit_by_reading_a_little(group: bytes, i
     client = world.client()
     client.ok("cpg_join", group=group)
     message = bytes(2**20)
-    for _ in range(64):
+    for _ in range(300):
         client.session.send_chunks([message])
         client.session.written(1)
     assert (client.session.closing is not None) == is_cut_off
-    assert (client.session.backlog_bytes <= CLIENT_BACKLOG_BYTES_MAX + 2 * len(message)) == is_cut_off
+    assert (client.session.backlog_bytes <= READING_CLIENT_BACKLOG_BYTES_MAX + 2 * len(message)) == is_cut_off
+
+
+def test_a_client_may_pause_for_three_seconds_at_the_full_rate_of_a_ring() -> None:
+    clock = Clock()
+    account = Account(Backlog(clock), 0, pytest.fail)
+    for _ in range(30):
+        clock.now += 0.1
+        account.add(7_500_000)
+    assert account.queued_bytes == 225_000_000
 
 
 def test_a_client_is_named_while_it_stays_behind() -> None:
@@ -172,7 +182,7 @@ def test_the_latest_disconnected_clients_are_named_for_a_while() -> None:
     clock = Clock()
     together = Backlog(clock)
     for pid in range(100):
-        Account(together, 0, lambda reason: None, pid, f"reader {pid // 2}").add(CLIENT_BACKLOG_BYTES_MAX + 1)
+        Account(together, 0, lambda reason: None, pid, f"reader {pid // 2}").add(READING_CLIENT_BACKLOG_BYTES_MAX + 1)
     assert together.total_bytes == 0
     assert [each.pid for each in together.slow_clients() if each.is_cut_off] == [91, 93, 95, 97, 99]
     clock.now += backlog.CUT_OFF_NAMED_S

@@ -60,6 +60,11 @@ class Connection:
     def flush(self) -> None:
         """Write as much of the client's pending output as its socket accepts without blocking."""
         more = self.session.take_output()
+        if self.session.is_cut_off and more:
+            # The client could not read its backlog in time to find the reason behind it.
+            more = more[-1:]
+            self.unwritten.discard()
+            self._enlarge_buffer()
         if (more or self.unwritten) and not self.broken:
             self._send(more)
         if self.broken or self.session.closing is not None:
@@ -85,7 +90,10 @@ class Connection:
         if self.unwritten:
             self.wants_to_write.set()
             if FILES in self.session.groups:
-                self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, FILES_BUFFER_BYTES)
+                self._enlarge_buffer()
+
+    def _enlarge_buffer(self) -> None:
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, FILES_BUFFER_BYTES)
 
 
 class Clients:

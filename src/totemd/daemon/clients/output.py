@@ -5,6 +5,7 @@ Many clients receive the same data, so chunks are queued by reference and never 
 
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 from totemd.wire.groups import Buffer
@@ -12,6 +13,10 @@ from totemd.wire.groups import Buffer
 # Larger than the usual socket buffer.
 WRITE_SIZE: Final = 256 * 1024
 """Maximum bytes written to one client before the event loop turns to other work."""
+
+# A frame may span several chunks. Any other empty chunk is the data of an empty message, and so also ends a frame.
+_FRAME_END: Final = b""
+"""Follows the chunks of each call to `write` in the queue."""
 
 
 class Output:
@@ -32,11 +37,13 @@ class Output:
     def write(self, more: list[bytes], send: Callable[[Buffer], int]) -> int:
         """Append the chunks in `more` to a client's output queue, and write as much as possible without blocking.
 
-        Returns the number of bytes written. `send` is the socket's send function; its errors propagate, except for
-        BlockingIOError.
+        `more` consists of whole frames. Returns the number of bytes written. `send` is the socket's send function; its
+        errors propagate, except for BlockingIOError.
         """
-        if self._chunks or not more:
-            self._chunks += more
+        if not more:
+            return self._write_waiting(send)
+        if self._chunks:
+            self._queue(more)
             return self._write_waiting(send)
         # Fast path: nothing is queued.
         data = more[0] if len(more) == 1 else b"".join(more)
@@ -45,10 +52,19 @@ class Output:
         except BlockingIOError:
             count = 0
         if count < len(data):
-            self._chunks += more
+            self._queue(more)
             self._remove(count)
             self._full = True
         return count
+
+    def discard(self) -> None:
+        """Drop the queued frames, except those that were queued together with the one that is being written."""
+        if self._chunks:
+            self._chunks = deque(islice(self._chunks, self._chunks.index(_FRAME_END) + 1))
+
+    def _queue(self, chunks: list[bytes]) -> None:
+        self._chunks += chunks
+        self._chunks.append(_FRAME_END)
 
     def _write_waiting(self, send: Callable[[Buffer], int]) -> int:
         written = 0

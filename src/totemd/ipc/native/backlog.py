@@ -1,10 +1,10 @@
 """Limits the memory used by output that is queued for slow clients, on totemd's own socket and on the libqb sockets.
 
-A client is disconnected as soon as it exceeds its limit. The ring waits for no reader, so nothing else can bound what
-other nodes send to it.
+The ring waits for no reader, so only a disconnection can bound what others send to it. A client that has stopped
+reading has a low limit. One that keeps reading has a higher one, which leaves room for a burst or a short pause.
 
-Two kinds of client may exceed the limit for as long as they keep reading. Clients of corosync's libraries were written
-for a daemon that has no limit. The store must take changes that are as large as the limit.
+Two kinds of client are exempt from the higher limit. Clients of corosync's libraries were written for a daemon that has
+no limit. All of the node's services depend on the store.
 
 The total for all clients is also limited. While the total is too high, the daemon disconnects clients of the user with
 the most queued output. This protects the clients of other users. Clients that have stopped reading are disconnected
@@ -20,6 +20,7 @@ from totemd.limits import (
     CLIENT_SILENCE_MAX_S,
     CLIENTS_BACKLOG_BYTES_MAX,
     CLIENTS_BACKLOG_MEMORY_DIVISOR,
+    READING_CLIENT_BACKLOG_BYTES_MAX,
 )
 from totemd.measures import SlowClient
 from totemd.record import replace
@@ -162,7 +163,7 @@ class Account:
         """
         self._behind_since: float | None = None
         self.may_exceed = False
-        """Whether the client may exceed its limit while it reads something every CLIENT_SILENCE_MAX_S."""
+        """Whether the client is exempt from READING_CLIENT_BACKLOG_BYTES_MAX."""
         self.uid = uid
         self.pid = pid
         self.name = name
@@ -193,8 +194,10 @@ class Account:
         if self.queued_bytes > CLIENT_BACKLOG_BYTES_MAX:
             if self._stalled_since is None:
                 self._stalled_since = self._backlog.clock()
-            if not self.may_exceed or self.silent_s > CLIENT_SILENCE_MAX_S:
+            if self.silent_s > CLIENT_SILENCE_MAX_S:
                 self.cut_off(f"client does not read its messages: {self.queued_bytes} bytes queued")
+            elif self.queued_bytes > READING_CLIENT_BACKLOG_BYTES_MAX and not self.may_exceed:
+                self.cut_off(f"client reads its messages too slowly: {self.queued_bytes} bytes queued")
 
     def remove(self, size_bytes: int) -> None:
         """Record that the client has read `size_bytes` of its queued output, and so is not stalled."""

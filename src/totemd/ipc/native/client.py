@@ -78,7 +78,9 @@ class Client:
         """The ids of this client's requests that are still in progress, each with a callback to run if the client
         disconnects.
         """
-        self._account = Account(backlog, credentials.uid, self.close, credentials.pid)
+        self.is_cut_off = False
+        """Whether the connection is being closed for its backlog. The last frame of the output then says so."""
+        self._account = Account(backlog, credentials.uid, self._cut_off, credentials.pid)
         self._outbox = Outbox(self._account)
         self._disconnected = False
 
@@ -188,6 +190,11 @@ class Client:
         self.subscriptions.pop(ident, None)
         if self.groups.get(group) is endpoint:
             del self.groups[group]
+
+    def _cut_off(self, reason: str) -> None:
+        if self.closing is None:
+            self.is_cut_off = True
+            self.close(reason)
 
     def _send(self, frame: Frame) -> None:
         if self.closing is None:
