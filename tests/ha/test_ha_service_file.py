@@ -275,6 +275,16 @@ def test_a_service_that_no_allowed_node_can_run_stops(cluster, problem, line):
     assert cluster.apply(f'[service.web]\nunit = "wbe"\n{line}', force=True) == {"web": "stop"}
 
 
+@pytest.mark.parametrize(
+    ("hosts", "effect"), [((1, 2, 3), "none"), ((2, 1), "none"), ((2,), "none"), ((), "none"), ((1, 3), "restart")]
+)
+def test_only_an_address_that_replaces_another_restarts_the_units(hosts, effect):
+    cluster = Cluster("0.6.0")
+    cluster.define("web", on=1, addresses=("192.0.2.1/24", "192.0.2.2/24"))
+    assert cluster.apply(f"{WEB}address = {[f'192.0.2.{host}/24' for host in hosts]}") == {"web": effect}
+    assert any(node.stops for node in cluster.plan.previews["web"].nodes) == (effect == "restart")
+
+
 def test_a_rename_without_prune_gets_advice_that_works(cluster):
     renamed = WEB.replace("service.web", "service.www")
     cluster.define("web", on=1)

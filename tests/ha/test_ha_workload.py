@@ -76,6 +76,7 @@ class Host:
         vars(addresses).update(add=nothing, remove=nothing, expire_at=nothing, remains=str)
         deadman = SimpleNamespace(problem="", failure="", pulse=deadlines.Pulse())
         vars(deadman).update(watch=nothing, confirm=answer(), release=answer(True))
+        self.inventory, self.addresses, self.deadman = inventory, addresses, deadman
         facilities = Facilities(
             nodeid=1,
             inventory=inventory,
@@ -145,6 +146,53 @@ async def test_a_standby_reports_what_its_probe_has_found(host, autojump_clock, 
     monkeypatch.setattr(drivers, "probe", answer({"ha-ocf@web.service": probed}))
     workload = await host.manage("ha-ocf@web.service")
     assert workload.observation.activity is probed.activity
+
+
+WITH_ADDRESS = Definition(Resources(("web.socket",), ("192.0.2.1/24",)))
+
+
+async def readdressing(host):
+    """Return a running workload that waits for the dead man's switch, and what is done to its addresses."""
+    workload = await host.manage("web.socket")
+    await start(workload, 10)
+    steps = []
+    host.confirmed = trio.Event()
+    host.inventory.forget = nothing
+    host.deadman.confirm = host.confirmed.wait
+    host.deadman.watch = lambda footprint, **_: steps.append(("watch", *footprint.ips))
+    host.addresses.change = lambda texts: steps.append(("change", *texts))
+    host.addresses.add = lambda deadline: steps.append(("add", deadline))
+    workload.configure(WITH_ADDRESS)
+    await trio.sleep(0.1)
+    steps.clear()
+    workload.readdress()
+    await trio.sleep(0.1)
+    assert steps == [("watch", "192.0.2.1")]
+    assert "192.0.2.1/24" in host_files.ServiceFiles("web").resources.read_text()
+    return workload, steps
+
+
+async def test_a_new_address_is_under_the_deadline_before_it_is_added(host, autojump_clock):
+    workload, steps = await readdressing(host)
+    host.confirmed.set()
+    await trio.sleep(0.1)
+    assert steps[1:3] == [("change", "192.0.2.1/24"), ("add", workload.deadline)]
+    assert (workload.state, workload.resources) == (State.RUNNING, WITH_ADDRESS.resources)
+    assert host.systemd.started == ["web.socket"]
+
+
+@pytest.mark.parametrize(("event", "state"), [("undone", State.RUNNING), ("deadline", State.FAILED)])
+async def test_a_new_address_is_not_added_too_late(host, autojump_clock, event, state):
+    workload, steps = await readdressing(host)
+    if event == "undone":
+        workload.configure(Definition(Resources(("web.socket",))))
+    else:
+        await trio.sleep(10)
+    host.confirmed.set()
+    await trio.sleep(1)
+    assert workload.state is state
+    assert "add" not in [step[0] for step in steps]
+    assert event != "undone" or steps[-1] == ("watch",)
 
 
 async def test_a_file_system_that_breaks_fails_the_service(host, autojump_clock, monkeypatch):

@@ -90,6 +90,7 @@ class FakeWorkload:
     transfer = Transfer()
     overdue_s = start_timeouts_s = 0.0
     is_migrating = False
+    requested = None
 
     def __init__(self, faults, definition, publish_log):
         self.faults, self.resources, self.publish_log = faults, definition.resources, publish_log
@@ -101,6 +102,8 @@ class FakeWorkload:
 
     def update(self):
         self.seen_faults = set(self.faults)
+        self.resources = self.requested or self.resources
+        self.requested = None
         found = assessment(self.faults, self.resources)
         self.problem, self.warnings, self.units = found.problem, found.warnings, found.units
         self.probed = maybe_present("the probe timed out \x1b[2J") if "blind" in self.faults else CLEAR
@@ -126,7 +129,7 @@ class FakeWorkload:
     @property
     def is_settled(self):
         goal = State.RUNNING if self.wanted else State.STOPPED
-        return self.state is goal and not (self.faults or self.seen_faults)
+        return self.state is goal and not (self.faults or self.seen_faults or self.requested)
 
     def start(self, token):
         self.state, self.wanted, self.token = State.STARTING, True, token
@@ -155,7 +158,11 @@ class FakeWorkload:
         self.state, self.wanted, self.stops = State.STOPPING, False, self.stops + 1
         self.stop_ends_by = clock() + 3600
 
+    def readdress(self):
+        self.requested = self.defined
+
     def configure(self, definition):
+        self.defined = definition.resources
         self.definition = definition
         self.follows = definition.follow
         self.update()

@@ -120,8 +120,10 @@ def service(*, faults=(), before=lambda admin: None, defined=True, **settings):
                 admin.undrain(1)
                 with suppress(Refused):
                     admin.maintenance("app", on=False)
-                    admin.wait(admin.stop("app"), 60)
-                admin.remove("app")
+                for name in admin.view().names:
+                    with suppress(Refused):
+                        admin.wait(admin.stop(name), 60)
+                    admin.remove(name)
 
     return scene
 

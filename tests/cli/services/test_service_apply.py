@@ -37,9 +37,11 @@ def test_a_file_adds_changes_and_prunes_as_it_has_predicted(site, apply):
     assert "kept without --prune: db" in out
     assert workload.stops == 0
     out = apply(f'{WEB}address = "192.0.2.10/24"', "--prune").out
-    assert "Change web, which restarts on hake" in out
+    assert "Change web, which keeps running on hake" in out
     assert "Remove db, which stops on" in out
-    assert (workload.stops, site.active(), site.active("db"), list(site.services())) == (1, ["hake"], [], ["web"])
+    assert (workload.stops, site.active(), site.active("db"), list(site.services())) == (0, ["hake"], [], ["web"])
+    site.changes("service set web --address 192.0.2.11/24 --address 192.0.2.10/24")
+    assert (workload.stops, workload.resources.addresses) == (0, ("192.0.2.11/24", "192.0.2.10/24"))
 
 
 def test_a_service_that_fails_to_stop_is_not_pruned(site, apply):

@@ -83,6 +83,10 @@ class Workload:
     def configure(self, definition):
         self.definition = definition
 
+    def readdress(self):
+        self.resources = self.definition.resources
+        self.node.runner.workload_changed(self.name)
+
     def start(self, token):
         if self.state is State.STOPPED:
             self.node.cluster.starts.append(self.node.nodeid)

@@ -169,6 +169,24 @@ def present():
     return {address for address in HOME + FOREIGN if bare(address) in machine_addresses()}
 
 
+async def test_addresses_join_and_leave_a_group_that_stays_up(lan, network):
+    before = lan.state()
+    group = added(network, ())
+    for texts in (HOME[:1], (*FOREIGN, *HOME), HOME[::-1], (), HOME[1:]):
+        group.change(texts)
+        group.add(clock() + 60)
+        await trio.sleep(0.1)
+        assert (present(), len(marked()), group.interruption) == (set(texts), len(texts), "")
+        assert all(lan.lifetimes()[bare(text)] < 60 for text in texts)
+    other = added(network, HOME[:1])
+    with pytest.raises(OSError, match="another service"):
+        group.change(HOME)
+    group.remove()
+    assert present() == set(HOME[:1])
+    other.remove()
+    assert lan.state() == before
+
+
 @pytest.mark.parametrize("seed", range(SEEDS))
 async def test_the_owner_stays_like_a_twin_without_floating_addresses(lan, network, stack, seed):
     draw, twin, held = random.Random(seed), Lan(stack), set()

@@ -4,6 +4,7 @@ import pytest
 
 from totemd_lab.booted import NETWORK, BootedCluster
 from totemd_lab.requirements import require
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
@@ -61,12 +62,55 @@ def test_a_new_cluster_gets_its_services_from_a_file(request):
             assert "Nothing changed" in sh(first, "totemctl service set web --check-failures 3")
             assert running(hosts, "app") == [True, False]
 
-        swapped = table("web", "db", 2, 1) + table("renamed", "app", 1, 2)
-        assert "service stop db" in apply(first, swapped, "--prune")
-        sh(first, "totemctl service stop web; totemctl service stop db")
-        assert "1 added, 1 changed, 1 removed" in apply(first, swapped, "--prune")
-        sh(first, "totemctl service start web")
-        assert (running(hosts, "db"), running(hosts, "app")) == ([True, False], [False, True])
+        assert "1 removed" in apply(first, table("web", "app", 1, 1), "--prune")
+        assert running(hosts, "db") == [False, False]
 
-        assert "1 removed" in apply(first, table("web", "db", 2, 1), "--prune")
-        assert running(hosts, "app") == [False, False]
+
+def addresses(host):
+    listed = sh(host, "ip -o address")
+    return [number for number in range(1, 5) if f" {NETWORK.format(100 + number)}/" in listed]
+
+
+def test_parts_pass_between_running_services_and_addresses_come_without_a_restart(request):
+    require(request.node)
+    # Each start and stop is logged, and a stop takes long enough for an early start elsewhere to show.
+    note = "sh -c 'echo $$(date +%%s.%%N) {} >>/run/%N.log'"
+    unit = f"{SLEEPER}ExecStartPre={note.format('start')}\nExecStop=sleep 2\nExecStopPost={note.format('stop')}\n"
+    units = {"app.service": unit, "db.service": unit}
+    with BootedCluster() as room:
+        hosts = [room.boot(number, 2, units, ["totemd.service", "totemd-files.service"]) for number in (1, 2)]
+        first, second = hosts
+        for host in hosts:
+            sh(host, "totemctl files wait --timeout 80")
+
+        def must_apply(text, options=""):
+            sh(first, f"totemctl service apply - --prune --timeout 60 {options} <<'EOF'\n{text}EOF\n")
+
+        must_apply(table("web", "app", 1, 1) + table("db", "db", 2, 2))
+
+        must_apply(table("web", "db", 2, 1) + table("db", "app", 1, 2))
+        assert (running(hosts, "db"), running(hosts, "app")) == ([True, False], [False, True])
+        assert [addresses(host) for host in hosts] == [[2], [1]]
+
+        renamed = table("web", "db", 2, 1) + table("renamed", "app", 1, 1)
+        assert "handover is unfinished" in apply(first, renamed, "--prune --timeout 0")
+        must_apply(renamed)
+        assert (running(hosts, "app"), addresses(first), addresses(second)) == ([True, False], [1, 2], [])
+        sh(second, "totemctl service rename renamed app")
+        assert running(hosts, "app") == [True, False]
+
+        pid = first.property("app.service", "MainPID")
+        for numbers in ([1, 3], [3, 1], [3], [3, 4]):
+            options = " ".join(f"--address {NETWORK.format(100 + number)}/24" for number in numbers)
+            sh(second, f"totemctl service set app {options}")
+            assert (addresses(first), addresses(second)) == (sorted([2, *numbers]), [])
+            assert first.property("app.service", "MainPID") == pid
+
+        for name in ("app", "db"):
+            lines = [line.split() for host in hosts for line in sh(host, f"cat /run/{name}.log").splitlines()]
+            events = [event for _, event in sorted(lines)]
+            assert events == ["start", "stop"] * (len(events) // 2) + ["start"]
+
+        # The dead man's switch knows of the added address. The kernel would keep it for most of the grace period.
+        sh(first, "systemctl mask --runtime totemd-services; systemctl kill --kill-whom=main -s KILL totemd-services")
+        wait_for("the addresses are gone", lambda: not addresses(first), 10)

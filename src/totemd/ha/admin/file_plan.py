@@ -13,8 +13,8 @@ from totemd.ha.admin.handovers import HANDOVERS, Handover, find_handovers, is_wa
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, deletions, is_at_rest, removal, stop_request
-from totemd.ha.admin.settings import applied, needs_inquiry, payloads_beyond, validate, validate_change
-from totemd.ha.core.model.definitions import Definition, same_resources
+from totemd.ha.admin.settings import applied, keeps_running, needs_inquiry, payloads_beyond, validate, validate_change
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary, kind_of
@@ -367,13 +367,14 @@ class FilePlan:
         placement = self._future.placement(name)
         if placement.eligibility.ban(nodeid) or placement.reason_to_move:
             return ServiceEffect.MOVE
-        restarts = not same_resources(old.resources, new.resources)
+        restarts = not keeps_running(self.view, name, old, new)
+        needs_more = restarts or not new.resources.exclusive <= old.resources.exclusive
         gains_watchdog = new.terms.watchdog_s and not old.terms.watchdog_s
         answer = self._answers.get(name, {}).get(nodeid, Assessment())
-        if answer.problem and (restarts or gains_watchdog):
+        if answer.problem and (needs_more or gains_watchdog):
             allowed = [reply for other, reply in self._answers[name].items() if not new.allow or other in new.allow]
             fits_nowhere = all(reply.problem for reply in allowed)
-            return ServiceEffect.STOP if restarts and fits_nowhere else ServiceEffect.MOVE
+            return ServiceEffect.STOP if needs_more and fits_nowhere else ServiceEffect.MOVE
         if restarts:
             return ServiceEffect.RESTART
         has_other_command = new.supervision.check_command != old.supervision.check_command

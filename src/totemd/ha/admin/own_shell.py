@@ -7,7 +7,7 @@ from contextlib import suppress
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha import host_files
-from totemd.ha.admin.settings import same_parts
+from totemd.ha.admin.settings import keeps_running
 from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.status import View
@@ -42,12 +42,12 @@ def check_writes(view: View, writes: Mapping[str, object]) -> None:
             continue
         able = set(view.placement(name).eligibility.candidates)
         moves_soon = _has_better(view, new, able | (before - after)) and not _has_better(view, old, able)
-        if moves_soon or here in after - before or _takes_down(view, old, new):
+        if moves_soon or here in after - before or _takes_down(view, name, old, new):
             managed = (unit.name for node in view.service(name).nodes if node.nodeid == here for unit in node.units)
             check(name, sorted({*old.resources.units, *managed}))
 
 
-def _takes_down(view: View, old: Definition, new: Definition) -> bool:
+def _takes_down(view: View, name: str, old: Definition, new: Definition) -> bool:
     """A restart leaves the mounts alone, unless there is nothing else to restart."""
     here = view.ring.nodeid
     return (
@@ -55,7 +55,7 @@ def _takes_down(view: View, old: Definition, new: Definition) -> bool:
         or (new.request != old.request and new.target not in (0, here))
         or (new.allow != old.allow and here not in (new.allow or [here]))
         or (new.restart != old.restart and all(unit.endswith(".mount") for unit in new.resources.units))
-        or not same_parts(old, new)
+        or not keeps_running(view, name, old, new)
     )
 
 

@@ -9,7 +9,7 @@ from totemd.errors import printable
 from totemd.files.reserved import AGENTS
 from totemd.ha.admin.judgement import has_run
 from totemd.ha.admin.order import holdup
-from totemd.ha.admin.settings import has_new_check, has_new_followed_check, payloads_beyond, same_parts
+from totemd.ha.admin.settings import has_new_check, has_new_followed_check, keeps_running, payloads_beyond, same_parts
 from totemd.ha.core.local.check_times import detection_s, short_startup_s
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
@@ -96,7 +96,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         if node.nodeid == adopt:
             nodes[index] = _undisturbed(node)
         elif old and found and found.owner.nodeid == node.nodeid:
-            stays = node.allowed and same_parts(old, new)
+            stays = node.allowed and keeps_running(view, name, old, new)
             nodes[index] = _undisturbed(node) if stays else _with_present_parts(view, name, old, node)
     refusals = list(_refusals(view, nodes, answers))
     refusals += _confirmed_for_others(view, name, payloads_beyond(new, old or BLANK))
@@ -112,7 +112,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         refusals += _passing_nowhere(view, trials)
     if found and old and view.placement(name).standing.runs and (cause := holdup(view, new)):
         is_banned = new.allow and found.owner.nodeid not in new.allow
-        if is_banned or not same_parts(old, new):
+        if is_banned or not keeps_running(view, name, old, new):
             refusals.append(f"{name} would stop, and cannot start again without {cause}")
     failover = _failover(new) + (", by powering it off" if any(one.power_fenced for one in answers.values()) else "")
     first = (found.owner.nodeid if found else adopt, *new.prefer)

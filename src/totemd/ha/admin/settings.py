@@ -9,9 +9,16 @@ from totemd.client.errors import Refused
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.order import check_acyclic
 from totemd.ha.admin.requests import changeable, require
-from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, same_resources, validate_name
+from totemd.ha.core.model.definitions import (
+    FOLLOWS_COMMAND,
+    Definition,
+    needs_no_restart,
+    same_resources,
+    validate_name,
+)
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.signals import lookalikes
+from totemd.ha.core.placing.predecessors import has_heedless_runners
 from totemd.ha.settings import (
     BLANK,
     BY_KEY,
@@ -56,8 +63,16 @@ def applied(
 
 
 def same_parts(old: Definition, new: Definition) -> bool:
-    """Return whether both definitions manage the same things, so that the change needs no restart."""
+    """Return whether both definitions manage the same things."""
     return same_resources(old.resources, new.resources)
+
+
+def keeps_running(view: View, name: str, old: Definition, new: Definition) -> bool:
+    """Return whether the owner of a running service takes the new resources without a restart (OWN-43)."""
+    if has_heedless_runners(view.snapshot):
+        return same_parts(old, new)
+    managed = (unit.name for report in view.snapshot.reports_on(name) for unit in report.units)
+    return needs_no_restart(old.resources, new.resources, managed)
 
 
 def has_new_check(old: Definition | None, new: Definition) -> bool:

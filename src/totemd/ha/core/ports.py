@@ -65,7 +65,7 @@ class Workload(Protocol):
 
     @property
     def resources(self) -> Resources:
-        """What this workload manages. It is replaced if the definition differs in more than the check."""
+        """What this workload manages. Only the check, and through `readdress` the addresses, can change in place."""
 
     @property
     def state(self) -> State:
@@ -125,6 +125,13 @@ class Workload(Protocol):
 
     def configure(self, definition: Definition) -> None:
         """Apply the settings of a changed definition that need no restart, such as the check."""
+
+    def readdress(self) -> None:
+        """Begin giving a RUNNING or PAUSED service the addresses of its definition. A repeat changes nothing.
+
+        In the end `resources` has them, or the service is FAILED. A stop, or a definition with other resources,
+        withdraws the request.
+        """
 
     def start(self, token: int) -> None:
         """Begin starting those of the service's systemd units and IP addresses that are not active yet.

@@ -312,6 +312,34 @@ class AddressGroup:
         self._announce()
         self._send_due(clock())
 
+    def change(self, addresses: Sequence[str]) -> None:
+        """Manage these addresses from now on. `add` must follow for new ones. An OSError leaves the list as it was."""
+        network = self._network
+        known = {address.ip: address for address in self._addresses}
+        wanted = [FloatingAddress(text, self._interface) for text in addresses]
+        ips = tuple(address.ip for address in wanted)
+        for ip in ips:
+            if ip not in known and read_marker(ip):
+                raise OSError(f"{ip} is still assigned for another service")
+        dropped = [address for address in self._addresses if address.ip not in ips]
+        # The server goes on running, so it would not close their connections.
+        remove_floating([address.ip for address in dropped], resets=True)
+        for address in dropped:
+            if read_marker(address.ip):
+                raise OSError(f"cannot remove {address.ip}")
+        for address in dropped:
+            self._conflicts.pop(address.ip, None)
+            network._holders.pop(address.packed, None)
+        self._addresses = [known.get(address.ip, address) for address in wanted]
+        self.ips = ips
+        self._flaps = {ip: self._flaps.get(ip) or Flaps() for ip in ips}
+        if not ips:
+            self.close()
+            self._reconcile()
+        elif self not in network._groups:
+            network._groups.append(self)
+        network._reconcile_by(clock())
+
     def expire_at(self, deadline: float) -> None:
         """Have the kernel remove the addresses by `deadline`. An earlier deadline is in force on return."""
         before, self._deadline = self._deadline, deadline

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.definitions import Definition, same_resources
+from totemd.ha.core.model.definitions import Definition, Resources, same_resources
 from totemd.ha.core.model.observation import CLEAR, Observation, present
 from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
@@ -15,6 +15,7 @@ from totemd.ha.core.ports import Purpose
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import OUTCOMES, PHASES, Parts, Phase
 from totemd.ha.runner.activation.presence import Leftover
+from totemd.ha.runner.activation.readdressing import Readdresser
 from totemd.ha.runner.activation.standing_by import Standby
 from totemd.ha.runner.activation.starting import Starter
 from totemd.ha.runner.activation.stopping import Stopper
@@ -48,7 +49,6 @@ class SystemdWorkload:
         self.definition = definition
         # What an earlier runner has started must be stopped first. The core then replaces this workload.
         leftover = leftover or Leftover(None, Footprint(name), None)
-        self.resources = leftover.resources or definition.resources
 
         self.state = State.UNKNOWN
         self.detail = ""
@@ -63,7 +63,7 @@ class SystemdWorkload:
         self._phase_scope = trio.CancelScope()
         """Cancelled to begin the phase of the present state anew."""
 
-        parts = Parts(name, self.resources, host, leftover)
+        parts = Parts(name, leftover.resources or definition.resources, host, leftover)
         parts.units.supervised.name(definition.named_payloads)
         observer = Observer(self, parts, self._results_changed)
         self._parts = parts
@@ -73,7 +73,8 @@ class SystemdWorkload:
         self._stopper = Stopper(parts.presence, parts.systemd, observer.mounts, host.kill, parts.log)
         self._standby = Standby(self, parts, self._stopper)
         self._starter = Starter(self, parts, observer, self._stopper)
-        self._overseer = Overseer(self, parts, observer, self._starter)
+        self._readdresser = Readdresser(parts, self._starter, self._readdressed)
+        self._overseer = Overseer(self, parts, observer, self._starter, self._readdresser)
         self._follower = CheckFollower(
             name, host.nodeid, definition, self._changed, self._overseer.publish_log, lambda: observer.stalls.held_up_at
         )
@@ -95,6 +96,10 @@ class SystemdWorkload:
         return presence.deadline
 
     # The interface `Workload`
+
+    @property
+    def resources(self) -> Resources:
+        return self._parts.resources
 
     @property
     def observation(self) -> Observation:
@@ -134,11 +139,18 @@ class SystemdWorkload:
             self._host.inventory.forget(())
         if definition != self.definition:
             self._parts.units.forget_failed_starts()
+        if definition.resources != self.definition.resources:
+            self._readdresser.wanted = None
         self.definition = definition
         self._parts.units.supervised.name(definition.named_payloads)
         self._observer.show()
         self._refresh()
         self.wake()
+
+    def readdress(self) -> None:
+        if self._readdresser.wanted is None and self.state in (State.RUNNING, State.PAUSED):
+            self._readdresser.wanted = self.definition.resources
+            self.wake()
 
     def start(self, token: int) -> None:
         assert self.state in (State.STOPPED, State.STRAY, State.HALTED)
@@ -276,6 +288,10 @@ class SystemdWorkload:
     def _changed(self) -> None:
         self._host.changed(self._name)
 
+    def _readdressed(self) -> None:
+        self._host.inventory.forget(())
+        self._changed()
+
     def _results_changed(self) -> None:
         self._kill_if_stalled()
         # A look at a standby asks systemd, and only a payload can have come or gone without an event.
@@ -297,6 +313,7 @@ class SystemdWorkload:
         """End the present phase at the core's request."""
         assert state in (State.STARTING, State.STOPPING)
         self.state = state
+        self._readdresser.wanted = None
         self._observer.show()
         self._phase_scope.cancel()
 

@@ -228,7 +228,12 @@ class SimulatedWorkload:
         if self._is_blind:
             self._later(CHECK_S, self._examine_standby)
 
+    def readdress(self) -> None:
+        self.resources = self._defined
+        self._later(0.0, lambda: None)
+
     def configure(self, definition: Definition) -> None:
+        self._defined = definition.resources
         if self._follows != bool(definition.follow):
             self._follows, self.check_result = bool(definition.follow), None if definition.follow else ""
         if self._follows and not self._is_checking:

@@ -3,6 +3,7 @@
 from totemd.ha.core.lifecycle import blame, promises, waits
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.lifecycle.leaving import Leaving, release
+from totemd.ha.core.lifecycle.readdressing import is_readdressing, may_readdress
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ownership.rules import (
@@ -63,6 +64,9 @@ class Operation:
         stop = context.departure.steer(stop, context.own_record, may_migrate=may_migrate)
         if stop := stop or self._reason_to_restart(situation):
             context.begin_stop(stop)
+        elif is_readdressing(context):
+            if may_readdress(context):
+                context.workload.readdress()
         elif self._may_start(situation):
             self.is_queued = not self._has_turn()
             if not self.is_queued:
@@ -72,7 +76,7 @@ class Operation:
         """Return a stop after which the service stays here, unless this has counted one failure too many."""
         context = self._context
         workload = context.workload
-        if context.is_outdated:
+        if context.is_outdated and not is_readdressing(context):
             return Stop(Purpose.ADMINISTRATOR, "its settings have changed")
         if context.requests.wants_restart(context.definition, context.state) and not context.must_continue:
             return Stop(Purpose.RESTART, "an administrator restarted it")

@@ -1,6 +1,6 @@
 """What an owner tells the other nodes: its record, or a signal while that cannot be written (OWN-10)."""
 
-from totemd.ha.core.lifecycle import blame, promises, waits
+from totemd.ha.core.lifecycle import blame, promises, readdressing, waits
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.model.signals import SIGNAL_AFTER_S, Signal
@@ -73,7 +73,7 @@ def _progress(context: Context) -> tuple[State, str]:
         case State.RUNNING if context.followed.failure:
             return State.FAILED, context.followed.failure
         case State.RUNNING:
-            return State.RUNNING, copy.placed_reason + context.failback.remark
+            return State.RUNNING, readdressing.remark(context) or copy.placed_reason + context.failback.remark
         case State.PAUSED:
             return State.WAITING, copy.workload.detail
         case State.FAILED:

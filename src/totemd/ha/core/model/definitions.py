@@ -1,7 +1,7 @@
 """What an administrator writes: the services' definitions, the policy and the fence devices."""
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
 from ipaddress import ip_address, ip_interface, ip_network
@@ -108,8 +108,22 @@ class Resources:
 
 
 def same_resources(old: Resources, new: Resources) -> bool:
-    """Return whether at most the check differs, so that the change needs no restart."""
+    """Return whether at most the check differs."""
     return old is new or replace(old, check=new.check) == new
+
+
+def needs_no_restart(old: Resources, new: Resources, managed: Iterable[str]) -> bool:
+    """Return whether addresses are at most added, removed or reordered. `managed` names the service's units.
+
+    If one replaces another, the units may have to bind anew. A guest's claim on its disks has the old `checksum`.
+    """
+    if same_resources(old, new):
+        return True
+    before = set(old.addresses)
+    after = set(new.addresses)
+    if not (before <= after or after <= before) or any(map(QEMU_UNIT.fullmatch, (*old.units, *managed))):
+        return False
+    return same_resources(replace(old, addresses=new.addresses), new)
 
 
 def is_unit_name(unit: str) -> bool:

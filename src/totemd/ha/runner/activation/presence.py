@@ -3,6 +3,7 @@
 import json
 from contextlib import suppress
 from dataclasses import asdict
+from ipaddress import ip_interface
 from math import inf
 
 from totemd.documents import InvalidDocument, decode
@@ -54,7 +55,7 @@ class Presence:
         self, resources: Resources, leftover: Leftover, group: UnitGroup, addresses: AddressGroup, deadman: Deadman
     ) -> None:
         self._name = leftover.footprint.name
-        self._resources = resources
+        self.cover(resources)
         self._deadman = deadman
         self._shared = leftover.deadline
         """The deadline as the dead man's switch sees it; None while the service is stopped."""
@@ -66,6 +67,11 @@ class Presence:
         self.deadline = inf
         self.is_killed = False
 
+    def cover(self, resources: Resources) -> None:
+        """Say what `record` is to list. An address must be on record before it is added."""
+        self._resources = resources
+        self._ips = [str(ip_interface(text).ip) for text in resources.addresses]
+
     def footprint(self) -> Footprint:
         """Return what may be active now."""
         group = self.group
@@ -74,7 +80,7 @@ class Presence:
             alive = self.recorded.escaped_pids()
             escaped = {process for process in escaped if process[0] in alive}
         escaped.update(process for found in group.escaped.values() for process in found.items())
-        units, ips = list(group.scope.members), list(self.addresses.ips)
+        units, ips = list(group.scope.members), list(self._ips)
         return Footprint(self._name, units, ips, group.needing_stop_command(), sorted(escaped), self.recorded.disks)
 
     def record(self) -> None:

@@ -14,6 +14,7 @@ from totemd.ha.core.model.warning_kinds import PORT_TAKEN, STALLED_DISK
 from totemd.ha.runner import checks
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
+from totemd.ha.runner.activation.readdressing import Readdresser
 from totemd.ha.runner.activation.starting import EXPIRED, Starter
 from totemd.ha.runner.monitor import CheckContext, Findings, HealthCheck
 from totemd.ha.runner.unit_group import RECHECK_S
@@ -38,7 +39,10 @@ class _Failure:
 class Overseer:
     """The phase SUPERVISING, and the second half of STARTING."""
 
-    def __init__(self, service: WorkloadView, parts: Parts, observer: Observer, starter: Starter) -> None:
+    def __init__(
+        self, service: WorkloadView, parts: Parts, observer: Observer, starter: Starter, readdresser: Readdresser
+    ) -> None:
+        self._readdresser = readdresser
         self._service = service
         self._parts = parts
         self._observer = observer
@@ -105,6 +109,10 @@ class Overseer:
             if self._taken_port:
                 tasks.start_soon(self._wait_for_bind)
             while True:
+                if failure := await self._readdresser.run():
+                    await self._service.enter(State.FAILED, failure)
+                    # A look at the units must not overrule this. The core answers with a stop.
+                    await trio.sleep_forever()
                 await parts.examine_mount_need(self._service)
                 responds = await units.refresh()
                 findings = Findings(units.scope, units.states)

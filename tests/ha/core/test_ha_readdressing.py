@@ -1,0 +1,78 @@
+"""The addresses of a running service change without a restart (OWN-43)."""
+
+import pytest
+from test_ha_decisions import RunnerWorld, running
+
+from totemd.documents import encode
+from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.observation import CLEAR, maybe_present
+from totemd.ha.core.model.paths import DEFINITIONS, NODES
+from totemd.ha.core.model.reports import ManagedUnit, NodeReport
+from totemd.ownership.states import State
+from totemd.record import replace
+
+
+def resources(*hosts, unit="a.service"):
+    return Resources((unit,), tuple(f"192.0.2.{host}/24" for host in hosts))
+
+
+def change(cluster, *hosts):
+    revision = cluster.snapshot.definitions["web"].revision + 1
+    cluster.change(resources=resources(*hosts), revision=revision, request=revision)
+
+
+def test_added_reordered_and_removed_addresses_restart_nothing():
+    cluster, owner = running()
+    for hosts in ([1], [1, 2], [2, 1], [2], []):
+        change(cluster, *hosts)
+        assert (cluster.run(), owner.resources) == ([], resources(*hosts))
+        assert (cluster.record.state, cluster.record.ran_with.parts) == ("running", resources(*hosts).checksum)
+        assert cluster.placement.sightings.fitness.keys() == {1, 2, 3}
+
+
+@pytest.mark.parametrize(("lacks", "wait_s"), [("has_runner", NO_RUNNER_WAIT_S), ("has_store", SILENT_RUNNER_WAIT_S)])
+def test_a_new_address_waits_for_a_silent_member_while_the_units_run(lacks, wait_s):
+    cluster, owner = running()
+    setattr(cluster.nodes[3], lacks, False)
+    change(cluster, 1)
+    assert (cluster.run(wait_s - 1, 100), owner.state, owner.resources) == ([], State.RUNNING, resources())
+    assert "web" in cluster.snapshot.unexplained_owners
+    assert (cluster.run(3), owner.resources) == ([], resources(1))
+    change(cluster)
+    assert (cluster.run(), owner.resources) == ([], resources())
+
+
+def test_a_new_address_waits_while_a_node_cannot_rule_it_out():
+    cluster, owner = running()
+    cluster.nodes[2].probed = maybe_present("no answer")
+    change(cluster, 1)
+    assert (cluster.run(100, 100), owner.state, owner.resources) == ([], State.RUNNING, resources())
+    cluster.nodes[2].probed = CLEAR
+    assert (cluster.run(), owner.resources) == ([], resources(1))
+
+
+def test_two_services_gain_addresses_at_once():
+    cluster = RunnerWorld(2, revision=1)
+    cluster.run()
+    change(cluster, 1)
+    other = replace(cluster.snapshot.definitions["s1"], resources=resources(2, unit="s1.service"), revision=2)
+    cluster.put(f"{DEFINITIONS}/s1", encode(other))
+    assert (cluster.run(), cluster.snapshot.unexplained_owners) == ([], {})
+
+
+@pytest.mark.parametrize("cause", ["replaced", "guest", "older runner", "failure"])
+def test_otherwise_the_service_restarts(cause):
+    cluster, owner = running()
+    change(cluster, 1)
+    cluster.run()
+    if cause == "guest":
+        owner.units = (ManagedUnit("ha-qemu@vm.service"),)
+    elif cause == "older runner":
+        cluster.put(f"{NODES}/4", encode(NodeReport("old", version="0.5.0")))
+        cluster.run()
+    elif cause == "failure":
+        owner.state = State.FAILED
+    hosts = [2] if cause == "replaced" else [1, 2]
+    change(cluster, *hosts)
+    assert (cluster.run(), owner.resources) == ([1], resources(*hosts))
