@@ -178,6 +178,8 @@ def test_a_rename_reaches_the_services_that_name_it(cluster):
     assert cluster.definitions["www"].resources.addresses == ("192.0.2.1/24",)
     assert (cluster.definitions["db"].after, cluster.definitions["db"].apart_from) == (("www",), ("www",))
     assert f"{DEFINITIONS}/web" not in cluster.documents
+    # A parallel run finds nothing left to do.
+    renaming.check_current(cluster.view())
 
 
 @pytest.mark.parametrize(("name", "values"), [("web", {"memory_mib": 1}), ("www", {}), ("db", {"after": ("web",)})])

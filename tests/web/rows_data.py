@@ -226,7 +226,7 @@ SERVICES = (
     ("put_service", f"{ADD} --dry-run", f"PUT {APP}?dry_run=true", SETTINGS, service(defined=False), IS_GONE),
     ("apply_services", "service apply {file}", "POST /service-file", TOML, with_file(TOML, service(defined=False)), runs_on("ling"), "there is no quorum"),
     ("apply_services", "service apply {file} --dry-run", "POST /service-file?dry_run=true", TOML, with_file(TOML, service(defined=False)), IS_GONE),
-    ("rename_service", "service rename app other", f"POST {APP}/rename", {"new_name": "other"}, RUNNING, IS_GONE),
+    ("rename_service", "service rename app other", f"POST {APP}/rename", {"new_name": "other"}, RUNNING, IS_GONE, "there is no quorum"),
     ("set_service", "service set app --check-failures 7", f"PATCH {APP}", {"check_failures": 7}, RUNNING, holds(lambda _, app, v: app.definition.supervision.check_failures == 7), "there is no quorum"),
     ("start_service", "service start app", f"POST {APP}/start", None, STOPPED, runs_on("hake")),
     ("stop_service", "service stop app", f"POST {APP}/stop", None, RUNNING, holds(lambda _, app, v: app.state == "stopped")),

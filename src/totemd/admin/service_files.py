@@ -157,8 +157,8 @@ def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: f
 
     def previewed(plan: FilePlan) -> None:
         show(tuple(plan.differences(names)), plan.previews)
-        if not file.services:
-            session.warn(f"{file.source} defines no service")
+        for source in file.empty_files:
+            session.warn(f"{source} defines no service")
         for name in plan.displaced():
             session.warn(f"{name} is unchanged, but will move because of the changes to other services")
         taken = {unit for definition in plan.changed.values() for unit in definition.resources.units}

@@ -109,8 +109,10 @@ def test_several_files_and_the_export_of_one_service(site, apply, tmp_path):
     assert "s.toml, line 5" in error
     assert "db.toml, line 4" in error
     assert list(site.services()) == ["db", "web"]
+    db.write_text("")
+    site.ctl(f"service apply {directory} --prune", 1)
     db.unlink()
-    site.ctl(f"service apply {directory} --prune")
+    site.ctl(f"service apply --prune {directory}")
     assert list(site.services()) == ["web"]
 
 

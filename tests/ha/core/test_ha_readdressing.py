@@ -8,7 +8,7 @@ from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER
 from totemd.ha.core.model.definitions import Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
 from totemd.ha.core.model.paths import DEFINITIONS, NODES
-from totemd.ha.core.model.reports import ManagedUnit, NodeReport
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -69,10 +69,11 @@ def test_otherwise_the_service_restarts(cause):
     if cause == "guest":
         owner.units = (ManagedUnit("ha-qemu@vm.service"),)
     elif cause == "older runner":
-        cluster.put(f"{NODES}/4", encode(NodeReport("old", version="0.5.0")))
+        cluster.nodes[3].has_store = False
+        cluster.put(f"{NODES}/3", encode(replace(cluster.snapshot.reports[3], version="0.5.0")))
         cluster.run()
     elif cause == "failure":
         owner.state = State.FAILED
     hosts = [2] if cause == "replaced" else [1, 2]
     change(cluster, *hosts)
-    assert (cluster.run(), owner.resources) == ([1], resources(*hosts))
+    assert (cluster.run(SILENT_RUNNER_WAIT_S + 5, 100), owner.resources) == ([1], resources(*hosts))

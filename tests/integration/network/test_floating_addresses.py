@@ -171,7 +171,7 @@ def present():
 
 async def test_addresses_join_and_leave_a_group_that_stays_up(lan, network):
     before = lan.state()
-    group = added(network, ())
+    group = added(network, (), "eth0")
     for texts in (HOME[:1], (*FOREIGN, *HOME), HOME[::-1], (), HOME[1:]):
         group.change(texts)
         group.add(clock() + 60)

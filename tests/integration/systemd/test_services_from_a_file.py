@@ -81,7 +81,7 @@ def test_parts_pass_between_running_services_and_addresses_come_without_a_restar
         hosts = [room.boot(number, 2, units, ["totemd.service", "totemd-files.service"]) for number in (1, 2)]
         first, second = hosts
         for host in hosts:
-            sh(host, "totemctl files wait --timeout 80")
+            sh(host, "totemctl files wait --no-mount --timeout 80")
 
         def must_apply(text, options=""):
             sh(first, f"totemctl service apply - --prune --timeout 60 {options} <<'EOF'\n{text}EOF\n")

@@ -103,7 +103,6 @@ def _add_input(parser: ArgumentParser) -> None:
     )
     parser.add_argument(
         "-f",
-        "--file",
         dest="named_paths",
         metavar="FILE",
         action="append",

@@ -225,9 +225,10 @@ class FilePlan:
     # The writes
 
     def _pruning(self) -> Writes:
-        if self.pruned and not self._services:
-            text = f"{self._proposal.file.source} defines no service, so --prune would remove them all"
-            raise Refused("invalid", f"nothing was changed: {text}; to do that, use `totemctl service remove`")
+        if self.pruned and (empty_files := self._proposal.file.empty_files):
+            text = f"{empty_files[0]} defines no service, and --prune would remove {abbreviated(self.pruned)}"
+            advice = "to do that, leave the file out, or use `totemctl service remove`"
+            raise Refused("invalid", f"nothing was changed: {text}; {advice}")
         if self.pruned and self._proposal.file.is_excerpt:
             text = f"{self._proposal.file.source} is an export of some services, so --prune would remove the others"
             advice = f'if that is intended, delete its line "{EXCERPT_LINE}"'

@@ -34,7 +34,7 @@ class Renaming:
                 affected[name] = definition
         return affected
 
-    def file(self) -> ServiceFile:
+    def _result(self) -> dict[str, Definition]:
         """Return the service under its new name, and the services that name it."""
         definitions = {}
         for name, definition in self._affected.items():
@@ -42,14 +42,23 @@ class Renaming:
             apart_from = self._renamed(definition.apart_from)
             written_name = self._new_name if name == self._name else name
             definitions[written_name] = replace(definition, after=after, apart_from=apart_from)
-        return parse(export(definitions, {}), source="")
+        return definitions
 
     def _renamed(self, names: tuple[str, ...]) -> tuple[str, ...]:
         """The names of removed services are dropped, because a new definition cannot have them."""
-        return tuple(self._new_name if name == self._name else name for name in names if name in self._known)
+        return tuple(sorted(self._new_name if name == self._name else name for name in names if name in self._known))
+
+    def file(self) -> ServiceFile:
+        """Return what to apply. Errors name no line of it."""
+        return parse(export(self._result(), {}), source="")
 
     def check_current(self, view: View) -> None:
-        """Raise Refused if the file would undo what someone else has changed since."""
+        """Raise Refused if the file would undo what someone else has changed since. The same rename is no obstacle."""
+        stored = view.snapshot.definitions
+        if self._name not in view.names and all(
+            same_settings(definition, stored.get(name)) for name, definition in self._result().items()
+        ):
+            return
         affected = self._affected_in(view)
         for name in sorted(affected.keys() | self._affected.keys()):
             if not same_settings(self._affected.get(name), affected.get(name)):

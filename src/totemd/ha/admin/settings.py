@@ -18,7 +18,7 @@ from totemd.ha.core.model.definitions import (
 )
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.signals import lookalikes
-from totemd.ha.core.placing.predecessors import has_heedless_runners
+from totemd.ha.core.placing.predecessors import KEPT_UNITS
 from totemd.ha.settings import (
     BLANK,
     BY_KEY,
@@ -69,7 +69,7 @@ def same_parts(old: Definition, new: Definition) -> bool:
 
 def keeps_running(view: View, name: str, old: Definition, new: Definition) -> bool:
     """Return whether the owner of a running service takes the new resources without a restart (OWN-43)."""
-    if has_heedless_runners(view.snapshot):
+    if view.placement(name).sightings.runners_without(KEPT_UNITS):
         return same_parts(old, new)
     managed = (unit.name for report in view.snapshot.reports_on(name) for unit in report.units)
     return needs_no_restart(old.resources, new.resources, managed)

@@ -362,7 +362,12 @@ class RunnerProcess:
         name = inquiry.name
         definition = inquiry.definition
         resources, current = definition.resources, self._runner.services.get(name)
-        known = current.definition.resources.addresses if current else ()
+        known = [*current.definition.resources.addresses] if current else []
+        # The nodes answer while a service that is to hand an address over still has it.
+        for neighbour in inquiry.beside:
+            giver = self._runner.services.get(neighbour.name)
+            if giver and giver.placement.standing.owner:
+                known += giver.definition.resources.addresses
         try:
             units = await review.assess(
                 self._inventory, name, definition, inquiry.beside, self._inquiries.cluster_version

@@ -72,6 +72,8 @@ class ServiceFile:
     services: Mapping[str, WrittenService]
     is_excerpt: bool = False
     """Whether this is a single export of some services."""
+    empty_files: tuple[str, ...] = ()
+    """The files that define no service, as a failed export leaves them."""
 
 
 def describe_errors(errors: Iterable[tuple[str, int, str]]) -> str:
@@ -92,13 +94,14 @@ def parse(text: str, source: str) -> ServiceFile:
     if reader.errors:
         raise InvalidDocument(describe_errors(reader.errors))
     excerpts = [line for line in text.split("\n") if line.strip() == EXCERPT_LINE]
-    return ServiceFile(source, services, is_excerpt=len(excerpts) == 1)
+    return ServiceFile(source, services, is_excerpt=len(excerpts) == 1, empty_files=() if services else (source,))
 
 
 def parse_all(contents: Mapping[str, bytes], source: str) -> ServiceFile:
     """Return the services of several files, which are given by name, as one file called `source`."""
     services: dict[str, WrittenService] = {}
     errors = []
+    empty_files: list[str] = []
     is_excerpt = False
     for path, data in contents.items():
         try:
@@ -106,6 +109,7 @@ def parse_all(contents: Mapping[str, bytes], source: str) -> ServiceFile:
         except OperatorError as error:
             errors += str(error).split("\n")
             continue
+        empty_files += file.empty_files
         # A directory is meant to be complete, even if it has only one file left.
         is_excerpt = file.is_excerpt and path == source
         for name, written in file.services.items():
@@ -119,7 +123,7 @@ def parse_all(contents: Mapping[str, bytes], source: str) -> ServiceFile:
         errors[ERRORS_MAX:] = ["... and further errors"]
     if errors:
         raise InvalidDocument("\n".join(errors))
-    return ServiceFile(source, services, is_excerpt)
+    return ServiceFile(source, services, is_excerpt, tuple(empty_files))
 
 
 def _load(text: str, source: str) -> dict[str, Any]:
@@ -146,6 +150,8 @@ def _load(text: str, source: str) -> dict[str, Any]:
 def _syntax_advice(cause: str, line: str) -> str:
     if "overwrite" in cause or "twice" in cause:
         return '; write each service and key once, and several values as ["a", "b"]'
+    if line.startswith("```"):
+        return "; delete the lines with ``` that were copied from Markdown"
     if re.search("[\u2018\u2019\u201c\u201d]", line):
         return "; replace the curly quotes by straight ones"
     if not line.expandtabs().isprintable():

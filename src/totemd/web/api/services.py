@@ -51,6 +51,7 @@ _INTERNAL: Final = frozenset(
         "disks_to_fence",
         "manner",
         "discarded_runs",
+        "stopped_for_handover",
     }
 )
 _CHANGED_ELSEWHERE: Final = {

@@ -2,6 +2,7 @@
 
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.model.definitions import needs_no_restart
+from totemd.ha.core.placing.predecessors import KEPT_UNITS
 from totemd.ownership.states import State
 
 
@@ -9,8 +10,9 @@ def is_readdressing(context: Context) -> bool:
     """Return whether the service goes on running although its addresses are outdated."""
     if not context.is_outdated or context.state not in (State.RUNNING, State.PAUSED):
         return False
-    # For their sake, other nodes report stray parts while a record is unexplained, which only a restart would end.
-    if context.placement.has_heedless_runners:
+    placement = context.placement
+    # For an older runner's sake, nodes report stray parts while a record is unexplained. Only a restart ends that.
+    if placement.has_heedless_runners or placement.sightings.runners_without(KEPT_UNITS):
         return False
     workload = context.workload
     return needs_no_restart(workload.resources, context.definition.resources, (unit.name for unit in workload.units))
