@@ -66,7 +66,7 @@ SHORT_OPTIONS: Final = {"--all": "-a", "--count": "-n", "--limit": "-n", "--outp
 """The short form that an option has in every command. -f means --follow, so --force has none."""
 
 LATER_OPTIONS: Final = frozenset(
-    {"--change-id", "--fixed-startup", "--payload", "--save", "--secret", "--stall-timeout"}
+    {"--change-id", "--details", "--fixed-startup", "--payload", "--plan", "--save", "--secret", "--stall-timeout"}
 )
 """Options that were added beside released ones with the same first letters.
 

@@ -124,7 +124,7 @@ def apply_services(
 
 @operation(
     Declaration(
-        "Rename",
+        "Rename a service",
         "service rename NAME NEW_NAME",
         "A running service is stopped, and started again under its new name.",
         "POST /services/{name}/rename",
