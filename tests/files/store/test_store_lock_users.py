@@ -2,7 +2,7 @@
 
 from totemd.files.core.locks import Lock, Session
 from totemd.files.core.survey import Report, decode_report, encode_report
-from totemd.files.store.locks.users import LockUsers
+from totemd.files.store.locks.users import KNOWN_MAX, LockUsers
 from totemd.measures import LockUser
 
 HERE, THERE = b"12345678", b"another1"
@@ -26,6 +26,14 @@ def test_only_the_locks_of_this_nodes_users_count():
     users.connected("bob")
     locks = held("jobs", 900) | held("bob", 900, THERE) | held("alice", 500, THERE) | held("alice", 400)
     assert users.near_limit(locks, HERE, 1000) == [LockUser("alice", 900, 1000, 400, "")]
+
+
+def test_the_user_who_connected_longest_ago_is_forgotten():
+    users = LockUsers()
+    for user in ("alice", "bob", "alice", *map(str, range(KNOWN_MAX - 1))):
+        users.connected(user)
+    found = users.near_limit(held("alice", 900) | held("bob", 900), HERE, 1000)
+    assert [each.user for each in found] == ["alice"]
 
 
 def test_the_report_carries_the_users():

@@ -234,6 +234,16 @@ def test_a_lot_is_written_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> N
     assert not world.session.goes_on
 
 
+def test_client_may_exceed_the_limit_of_a_native_reader(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", 1000)
+    monkeypatch.setattr(backlog, "READING_CLIENT_BACKLOG_BYTES_MAX", 5000)
+    world = World()
+    world.link.room = 0
+    for _ in range(100):
+        world.session.send_event(bytes(100))
+    assert (world.session.closing, world.session.queued_bytes) == (None, 10_000)
+
+
 def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", 5000)
     monkeypatch.setattr(backlog, "CLIENT_SILENCE_MAX_S", -1.0)
