@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import tarfile
+import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -359,15 +360,21 @@ def test_services_are_managed_and_monitored(cluster, api):
 
 
 def test_a_service_move_is_audited_as_a_move_and_a_file_version_names_its_token(cluster, api):
-    def latest(kind):
-        return api("GET", f"/history?kind={kind}&limit=1").body[0]["text"]
+    began = time.time()
+
+    def recorded():
+        events = api("GET", "/history?kind=token_action&limit=10").body
+        details = [event["details"] for event in events if event["time"] >= began]
+        assert all(one["token"] == "the-admin" for one in details)
+        return [[change["action"] for change in one.get("changes", ())] for one in details]
 
     with service_runners(cluster):
         api("PUT", "/services/moved", {"units": ["moved"], "prefer": [1], "grace_s": 60})
         api("PATCH", "/services/moved?dry_run=true", {"grace_s": 70})
-        assert latest("token_action").endswith("requested the definition of service moved")
         api("POST", "/services/moved/move", {"nodeid": 2})
-        assert "the-admin requested a move of service moved to ling" in latest("token_action")
+        api("POST", "/services/moved/move", {"nodeid": 2})
+        # The second move has changed nothing, so only its request is recorded.
+        wait_for("one event for each operation", lambda: sorted(recorded()) == [[], ["add"], ["move"]], 30)
         assert api("GET", f"/file-versions{DEFINITIONS}/moved").body[0]["author"] == "token the-admin on hake"
         api("DELETE", "/services/moved?stop=true", If_Match=api("GET", "/services/moved").headers["ETag"])
 

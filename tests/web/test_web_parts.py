@@ -116,3 +116,12 @@ def test_a_button_gives_an_option_in_the_query_and_spells_its_flag():
     offered = action("start_service", name="vm", ask=(), discard_memory=True)
     assert offered.request == "POST /services/vm/start?discard_memory=true"
     assert offered.command == "totemctl service start vm --discard-memory"
+
+
+def test_a_failure_joins_the_incident_of_the_change_just_before_it():
+    change = own(1000, "user_change", 1, changes=[{"action": "change", "service": "web"}])
+    soon = own(1130, "service_failed", 2, service="web")
+    other = own(1131, "service_failed", 2, service="db")
+    late = own(2000, "service_failed", 2, service="web")
+    incidents = group_by_incident([change, soon, other, late], [])
+    assert [incident.events for incident in incidents] == [(late,), (other,), (change, soon)]

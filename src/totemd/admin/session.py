@@ -1,15 +1,15 @@
 """What an operation gets from its caller: connections with the caller's rights, and outlets for its messages."""
 
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from totemd.admin.errors import EXIT_STATUSES, CommandError
 from totemd.client import blocking
 from totemd.client._blocking_connection import BlockingConnection
 from totemd.client.api_tokens import ApiToken, authenticate, token_announce
-from totemd.client.errors import Incomplete, Refused
+from totemd.client.errors import Incomplete, Refused, TotemdClientError
 from totemd.client.protocol import ClientProtocol
 from totemd.client.records import Node
 from totemd.client.requests import Request
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from totemd.ha.admin import Admin
 
 T = TypeVar("T")
+
+_SERVICE_RIGHTS: Final = ("service_change", "service_steer")
 
 
 class Observer(Protocol):
@@ -114,10 +116,24 @@ class Session(ExitStack):
         """Have the daemon check that the API token has `right`, and record `text` in the event history.
 
         That is the operation's only entry, so call this before using the store. Its steps still go to the logs.
+        The store records what an operation on services has changed, so `text` stands only for one that changed nothing.
         """
-        if not (self.is_local or self._has_announced):
+        if self.is_local or self._has_announced:
+            return
+        if right in _SERVICE_RIGHTS:
+            services = self.services
+            # This runs before the connections of `services` are closed.
+            self.callback(self._announce_if_unchanged, services, right, text)
+        else:
             self.ask(token_announce(right, text))
             self._has_announced = True
+
+    def _announce_if_unchanged(self, services: "Admin", right: str, text: str) -> None:
+        if not (self._has_announced or services.has_written):
+            self._has_announced = True
+            # The operation's own error says more.
+            with suppress(TotemdClientError):
+                self.daemon.call(token_announce(right, text))
 
     def label(self, node: str | None) -> str:
         """Return how messages name the node with this name or id; for None, this one."""

@@ -163,7 +163,7 @@ class AlertMonitor:
     async def _collect_events(self, events: Subscription[WatchEvent]) -> None:
         async for event in events:
             assert isinstance(event, HistoryEvent)
-            if event.kind == EventKind.TOKEN_WRITE:
+            if event.kind in (EventKind.TOKEN_WRITE, EventKind.USER_CHANGE):
                 # It says nothing about health, and would make every node run its checks.
                 continue
             # The clock may be right again by the next evaluation.

@@ -416,6 +416,8 @@ Event kinds:
   disk_failed, disk_works     a node cannot write to disk, or can again
   file_rescued                a failed shared file write was saved locally
   token_action, token_write   an API token changed the cluster, a file or a lock
+  user_change                 a user changed a service, a drain, the firewall,
+                              a fence device, or a guest's or agent's file
   service_started             a highly available service started on a node;
                               also service_stopped and service_failed
   service_blocked             a service could not be stopped

@@ -11,6 +11,7 @@ from copy import copy
 from typing import Any, Final, TypeAlias
 
 from totemd.client._liveness import KEEPALIVE, Liveness
+from totemd.client._login import login_name
 from totemd.client.errors import (
     ConnectionLost,
     CutOff,
@@ -30,6 +31,9 @@ from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
 
 PROTOCOL_VERSION: Final = 1
+
+COMMAND_CLIENT: Final = "totemctl"
+"""The client name of the commands that people run. They tell totemd-files who that is, for the history."""
 
 # One vote is needed and none is present, so an application that compares the counts sees no quorum either.
 _NO_QUORUM: Final = QuorumStatus(quorate=False, ring=NO_RING, expected_votes=0, total_votes=0, quorum=1, nodes=())
@@ -187,8 +191,12 @@ class ClientProtocol:
 
     def hello(self) -> bytes:
         """Return the encoded handshake message that a client sends first, with its protocol version and name."""
-        role = {"role": self.end.role} if self.end.role else {}
-        return encode_frame({"hello": {"protocol": PROTOCOL_VERSION, "client": self._name, **role}})
+        hello = {"protocol": PROTOCOL_VERSION, "client": self._name}
+        if self.end.role:
+            hello["role"] = self.end.role
+        if self._name == COMMAND_CLIENT and self.end.program != TOTEMD.program and (login := login_name()):
+            hello["login"] = login
+        return encode_frame({"hello": hello})
 
     def request(self, request: Request[Any]) -> tuple[int, bytes]:
         """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if the request is too

@@ -3,6 +3,7 @@
 The async and blocking clients send the same request objects, and build their methods from these functions.
 """
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict
 from typing import Any, Generic, TypeVar
@@ -549,12 +550,17 @@ def _joined(words: object) -> str:
     return ",".join(map(str, words)) if isinstance(words, Iterable) and not isinstance(words, str) else str(words)
 
 
-def history_note(kind: str, text: str, service: str = "") -> Request[None]:
+def history_note(
+    kind: str, text: str, service: str = "", *, details: Mapping[str, object] | None = None
+) -> Request[None]:
     """Add an event to the cluster history. This request is meant for totemd's own programs, such as totemd-files.
 
-    The daemon prefixes `text` with "node N", where N is this node's id. `service` needs the feature "note_service".
+    The daemon prefixes `text` with "node N", where N is this node's id. `service` needs the feature "note_service",
+    and `details` the feature "note_details".
     """
     about = {"service": service} if service else {}
+    if details:
+        about["details"] = json.dumps(details)
     return Request("history_note", {"kind": str(kind), "text": text, **about}, records.nothing)
 
 

@@ -4,12 +4,14 @@ from collections.abc import Hashable, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent, Node
+from totemd.diagnosis.changes import JUST_BEFORE_S, changed_services
 from totemd.diagnosis.hindsight import Revision, revised_sentences
 from totemd.diagnosis.incidents import joined_in, left_in
 from totemd.diagnosis.names import event_text
 from totemd.diagnosis.older import service_of
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.services.history.event import CHANGE_KINDS, SERVICE_KINDS
 
 GAP_S: Final = 30.0
 """Events about the same thing belong to one incident if they follow each other within this time."""
@@ -59,8 +61,8 @@ def _topics(event: HistoryEvent) -> list[Hashable]:
     if kind in ("quorum_lost", "quorum_gained"):
         return ["quorum"]
     family = kind.partition("_")[0]
-    if family == "token":
-        # An audit record stands alone: two actions of one token need not be related.
+    if kind in CHANGE_KINDS:
+        # An audit record stands alone: two actions of one author need not be related.
         return []
     subject = {
         "service": service_of(event),
@@ -76,19 +78,26 @@ def group_by_incident(
     """Group events, given oldest first, and return the most recently active incident first.
 
     A node's absence is one incident, however long it takes, together with its effects on quorum, links and services.
+    A change of a service begins an incident, to which the service's next events and failures belong.
     """
     groups: list[list[HistoryEvent]] = []
     absent: dict[NodeId, list[HistoryEvent]] = {}
     latest: dict[Hashable, tuple[HistoryEvent, list[HistoryEvent]]] = {}
+    changed: dict[str | None, tuple[HistoryEvent, list[HistoryEvent]]] = {}
     for event in events:
         topics = _topics(event)
         earlier = [latest[topic] for topic in topics if topic in latest]
         related = [absent[nodeid] for nodeid in _affected_by(event, earlier) if nodeid in absent]
+        if event.kind in SERVICE_KINDS and service_of(event) in changed:
+            change, group = changed[service_of(event)]
+            if event.time - change.time <= (JUST_BEFORE_S if event.kind in _BAD else GAP_S):
+                related.append(group)
         related += [group for last, group in earlier if last.kind in _LASTING or event.time - last.time <= GAP_S]
         group = related[0] if related else []
         if not group:
             groups.append(group)
         group.append(event)
+        changed |= dict.fromkeys(changed_services(event), (event, group))
         latest |= dict.fromkeys([*topics, *["quorum"] * (event.kind == "membership")], (event, group))
         absent |= dict.fromkeys(left_in(event), group)
         for nodeid in joined_in(event):

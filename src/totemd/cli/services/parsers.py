@@ -3,6 +3,7 @@
 from argparse import ArgumentParser
 from typing import Final
 
+from totemd.cli.files.times import parse_time
 from totemd.presentation.terminal.command_line import Commands, seconds
 
 TIMEOUT_S: Final = 300.0
@@ -42,6 +43,8 @@ With --json, the output has these keys:
                  [{nodeid, services, missing_mib}], if that node were lost
   overcommitted  [{nodeid, needed_mib, capacity_mib, missing_mib, text,
                    relief: [{name, nodeid}]}], the nodes that lack memory now
+  faulty_settings
+                 [{name, text}], in force although a command would refuse them
   services     a list with one object per service
 
 Each service has these keys:
@@ -72,6 +75,20 @@ Each service has these keys:
                                     harms_clients, is_problem}],
                       observation: {activity, evidence, ability, obstacle,
                                     max_age_s}}]"""
+
+_HISTORY_HELP: Final = """\
+With --json, the output is {events}, as from `totemctl history`. The details of a change have these keys:
+  user, login, token  who has made it, as far as that is known
+  changes             [{action, service, nodeid, path, settings: [{key, old, new}]}]
+                      action: add, change, remove, invalid, chmod, start, stop,
+                      restart, move, cancel-move, takeover, drain, undrain,
+                      maintenance-on or maintenance-off
+  omitted             the number of changes for which the event had no room
+  other_services      the names of their services, and in unnamed_services the
+                      number of those that did not fit either
+
+example:
+  totemctl service history web --since 1d"""
 
 _OPERATIONS: Final = {
     "start": "start_service",
@@ -149,6 +166,7 @@ example:
     )
     status.add_argument("name", metavar="NAME", nargs="?", help="the service's name (default: all services)")
     add_files_socket(status)
+    _add_history(commands)
     start = _add_change_command(
         commands,
         "start",
@@ -295,6 +313,27 @@ def add_cluster_commands(commands: Commands) -> None:
     )
     for parser in (drain, undrain):
         parser.add_argument("node", metavar="NODE", help="node name or id")
+
+
+def _add_history(commands: Commands) -> None:
+    history = commands.add(
+        "history",
+        "cli.services.history:history",
+        "show who has changed a service, and when it started, stopped or failed",
+        "List the events of the cluster's history that concern a service, oldest first: who has changed it, on which "
+        "node, with the old and new settings, and when it started, stopped or failed. Drains and the maintenance of "
+        "all services are included. Commands and the paths of URLs are shown as ***.",
+        _HISTORY_HELP,
+    )
+    history.add_argument(
+        "name", metavar="NAME", nargs="?", help="the name of a present or removed service (default: all services)"
+    )
+    history.add_argument(
+        "--since",
+        metavar="TIME",
+        type=parse_time,
+        help="show only events since TIME: a date (2026-12-24 18:00), a time today (18:00) or an age (10m, 2h, 3d)",
+    )
 
 
 def _add_change_command(

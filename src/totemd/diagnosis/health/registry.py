@@ -6,6 +6,7 @@ from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
+from totemd.diagnosis.changes import changes_before_trouble
 from totemd.diagnosis.explanation import Positions, outages_with_causes, ranked, tier_of, with_causes
 from totemd.diagnosis.finding import Finding, Outcome, Severity, passed, unknown
 from totemd.diagnosis.health import checks, file_checks, firewall_checks, heavy_users, host_checks, service_checks
@@ -170,6 +171,8 @@ def is_ready(results: Sequence[Finding]) -> bool:
 def diagnose(state: Measured, results: Sequence[Finding]) -> tuple[Finding, ...]:
     """Return the findings of `totemctl why`, the most important first. If no check failed, that is the last change."""
     found = headlines(results)
+    down = {each.service for each in results if each.failed and each.check == SERVICES.id}
+    changes = changes_before_trouble(state.events, down, state.time)
     if any(each.failed for each in found):
-        return (*found, *host_stalls(state.events, state.time))
-    return (*recent_past(state.events, state.time, all_checked=not found), *found)
+        return (*found, *changes, *host_stalls(state.events, state.time))
+    return (*recent_past(state.events, state.time, all_checked=not found), *changes, *found)

@@ -1,5 +1,6 @@
 """Applies the table of reserved subtrees to the changes that clients ask for."""
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
@@ -10,6 +11,8 @@ from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, Remove, Step
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE, Writers, reserved_for
+from totemd.files.store.audit import Edit
+from totemd.ids import NodeId
 from totemd.record import record
 
 RUNNER_CLIENTS: Final = "contender", "inquiries"
@@ -25,6 +28,7 @@ TOKEN_CALLERS: Final = {
 """The user as whom each role of API tokens accesses files."""
 
 _LOCAL: Final = reserved_for(Writers.LOCAL)
+_LOGIN: Final = re.compile(r"[\w.@$\\-]{1,64}")
 
 
 class Admit(Protocol):
@@ -38,6 +42,14 @@ class Admit(Protocol):
     ) -> tuple[Step, ...]: ...
 
 
+class Edits(Protocol):
+    """Returns what a change would do to the services. With `with_files`, also to other settings in the files."""
+
+    def __call__(
+        self, tree: Tree, steps: Sequence[Step], nodes: Mapping[NodeId, str], *, with_files: bool
+    ) -> list[Edit]: ...
+
+
 @record
 class Hooks:
     """What depends on the content of reserved files. The features that own those files supply it."""
@@ -49,6 +61,22 @@ class Hooks:
     """Makes a certificate from the authority's key file, a public key and hosts. It runs in a thread."""
     only_steers: Callable[[Tree, Sequence[Step]], bool]
     """Returns whether a change only restarts or moves services, or drains nodes."""
+    edits: Edits
+
+
+@record
+class Hello:
+    """What a client says about itself."""
+
+    client: str = ""
+    role: str = ""
+    login: str = ""
+
+    @staticmethod
+    def parse(hello: Mapping[str, object]) -> "Hello":
+        login = hello.get("login")
+        is_name = type(login) is str and _LOGIN.fullmatch(login)
+        return Hello(str(hello.get("client")), role_in(hello), str(login) if is_name else "")
 
 
 def role_in(hello: Mapping[str, object]) -> str:

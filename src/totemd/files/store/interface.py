@@ -35,7 +35,7 @@ from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STAT
 from totemd.files.rescued import RESCUED
 from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE
 from totemd.files.store import verification
-from totemd.files.store.admission import Hooks, check_token_step
+from totemd.files.store.admission import Hello, Hooks, check_token_step
 from totemd.files.store.arguments import (
     CALLER,
     NUMBER,
@@ -119,19 +119,19 @@ class Interface(LockRequests, PastRequests, WebRequests):
         waits: LockWaits,
         receipts: Receipts,
         hooks: Hooks,
-        role: str,
+        hello: Hello,
     ) -> None:
         """Set up the request handler for one client connection.
 
         - `session` is the connection's number, unique on this node.
         - `later` is a function that starts a background task. The task may outlive the connection.
         - `share` is a semaphore that limits how many writes are in flight.
-        - `role` is the one in the client's hello.
         """
         super().__init__(store, with_marked_groups(caller), session, later, share, waits)
         self._hooks = hooks
-        self._role = role
-        self._writer = Writer(session, is_urgent=caller.is_root and role == RUNNER_ROLE)
+        self._hello = hello
+        self._role = hello.role
+        self._writer = Writer(session, is_urgent=caller.is_root and hello.role == RUNNER_ROLE)
         self._receipts = receipts
         self._outbox = outbox
         self._recent = recent
@@ -316,6 +316,8 @@ class Interface(LockRequests, PastRequests, WebRequests):
             return False
 
         def tell(number: int, outcome: Outcome) -> None:
+            if audited and outcome.code in ("", "open"):
+                self._spawn(partial(self._record, audited, is_certain=not outcome.code))
             try:
                 self._store.check(number, outcome)
             except FileError as error:
@@ -325,8 +327,10 @@ class Interface(LockRequests, PastRequests, WebRequests):
 
         try:
             arguments = check_arguments(CHANGE, REQUESTS[CHANGE].arguments, given)
+            change = self._parse_change(arguments)
+            audited = self._audit_record(change)
             self._store.begin(
-                self._parse_change(arguments),
+                change,
                 arguments["timeout_s"],
                 tell,
                 partial(self._add_receipt, ident),

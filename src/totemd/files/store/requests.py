@@ -1,11 +1,12 @@
 """Common code for client requests to totemd-files: the definition of a request type, and the handlers' base class."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, TypeAlias
 
 from totemd.client.api_tokens import ApiToken
+from totemd.client.protocol import COMMAND_CLIENT
 from totemd.config.uidgid import WEB_USER
 from totemd.files.core.entry import DIRECTORY, FILE, LINK
 from totemd.files.core.errors import FileError
@@ -14,15 +15,17 @@ from totemd.files.core.pending import Writer
 from totemd.files.core.reads.committed import Scope
 from totemd.files.core.rights import Caller, public_path, targets_of
 from totemd.files.core.state import Outcome
-from totemd.files.core.steps import CheckLock, CheckVersion, Put, Remove, Rename, SetRights
-from totemd.files.store.admission import Hooks
+from totemd.files.core.steps import CheckLock, CheckVersion, Put, Remove, Rename, SetRights, Step
+from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE
+from totemd.files.store.admission import Hello, Hooks
 from totemd.files.store.arguments import (
     TEXT,
 )
+from totemd.files.store.audit import Author, Edit, audit_text
 from totemd.files.store.store import FileStore
-from totemd.files.store.token_writes import audit_text
 from totemd.ipc.native.arguments import Argument, Arguments
 from totemd.record import record
+from totemd.services.history.event import EventKind
 
 KINDS: Final = {FILE: "file", DIRECTORY: "directory", LINK: "link"}
 
@@ -66,24 +69,25 @@ AFTER: Final = optional("after", TEXT, "")
 _VERBS: Final = {Put: "write", Remove: "delete", Rename: "rename", SetRights: "set the metadata of"}
 
 
-def _describe(operation: Operation, hooks: Hooks) -> str:
-    """Describe a file or lock operation in one line, for the audit record in the cluster's event history.
+@record
+class AuditRecord:
+    """What the history is to say about an operation, once it is committed."""
 
-    Return "" for operations that are not recorded, such as lock renewals and empty transactions.
-    """
-    if isinstance(operation, Acquire | Release):
-        return f"{'request' if isinstance(operation, Acquire) else 'release'} lock {operation.name}"
-    steps = operation.steps if isinstance(operation, Change) else ()
-    steps = tuple(step for step in steps if not isinstance(step, CheckVersion | CheckLock))
-    subjects, steps = hooks.summarize(steps)
-    texts = (f"{_VERBS.get(type(step), 'create')} {' to '.join(map(public_path, targets_of(step)))}" for step in steps)
-    return ", ".join([*(f"an operation on {subject}" for subject in subjects), *texts])
+    kind: str
+    author: Author
+    what: str
+    edits: Sequence[Edit] = ()
+
+
+def _describe(step: Step) -> str:
+    return f"{_VERBS.get(type(step), 'create')} {' to '.join(map(public_path, targets_of(step)))}"
 
 
 class Handler:
     """Base class for the request handlers of totemd-files. An instance serves one client connection."""
 
     _hooks: Hooks
+    _hello: Hello
 
     def __init__(
         self, store: FileStore, caller: Caller, session: int, spawn: Later, limiter: AbstractAsyncContextManager[object]
@@ -137,7 +141,7 @@ class Handler:
         """
         async with limiter or self._limiter:
             self._check_quota(operation)
-            if self._token is None or not (what := _describe(operation, self._hooks)):
+            if (audited := self._audit_record(operation)) is None:
                 return await self._store.do(operation, timeout_s, numbered, self._writer)
             # A change can be committed even though the request times out or the client disconnects.
             is_possible = True
@@ -151,13 +155,52 @@ class Handler:
                 raise
             finally:
                 if is_possible:
-                    self._spawn(partial(self._record, self._token.name, what, is_certain=is_certain))
+                    self._spawn(partial(self._record, audited, is_certain=is_certain))
 
-    async def _record(self, token: str, what: str, *, is_certain: bool) -> None:
-        """Add an audit record of a write made with an API token to the log and the cluster's event history."""
-        self._store.log("info", audit_text(token, what, is_certain=is_certain))
-        if not self._is_announced:
-            await self._store.token_writes.record(token, what, is_certain=is_certain)
+    def _audit_record(self, operation: Operation) -> AuditRecord | None:
+        """Describe an operation that is about to be submitted; None if it is not recorded."""
+        if self._token is not None:
+            return self._token_record(operation, Author(token=self._token.name))
+        hello = self._hello
+        if not isinstance(operation, Change) or (self._caller.is_root and hello.role == RUNNER_ROLE):
+            return None
+        is_mount = self._caller.is_root and hello.role == MOUNT_ROLE
+        edits = self._edits(operation, with_files=is_mount or hello.client == COMMAND_CLIENT)
+        if not edits:
+            return None
+        if is_mount:
+            author = Author(user="" if operation.caller.is_root else operation.caller.user)
+        else:
+            # Other users could name anybody.
+            author = Author(user=self._caller.user, login=hello.login if self._caller.is_root else "")
+        return AuditRecord(EventKind.USER_CHANGE, author, ", ".join(edit.text for edit in edits), edits)
+
+    def _token_record(self, operation: Operation, author: Author) -> AuditRecord | None:
+        """All changes of a token are recorded, except lock renewals and empty transactions."""
+        if isinstance(operation, Acquire | Release):
+            verb = "request" if isinstance(operation, Acquire) else "release"
+            return AuditRecord(EventKind.TOKEN_WRITE, author, f"{verb} lock {operation.name}")
+        if not isinstance(operation, Change):
+            return None
+        steps = [step for step in operation.steps if not isinstance(step, CheckVersion | CheckLock)]
+        subjects, others = self._hooks.summarize(steps)
+        edits = self._edits(operation, with_files=False)
+        texts = [edit.text for edit in edits] or [f"an operation on {subject}" for subject in subjects]
+        texts += map(_describe, others)
+        kind = EventKind.TOKEN_ACTION if subjects and not others else EventKind.TOKEN_WRITE
+        return AuditRecord(kind, author, ", ".join(texts), edits) if texts else None
+
+    def _edits(self, change: Change, *, with_files: bool) -> list[Edit]:
+        return self._hooks.edits(self._store.state.tree, change.steps, self._store.nodes, with_files=with_files)
+
+    async def _record(self, audited: AuditRecord, *, is_certain: bool) -> None:
+        """Add an audit record to the log and the cluster's event history."""
+        self._store.log("info", audit_text(audited.author, audited.what, is_certain=is_certain))
+        # The announcement of a restore, for example, does not say what it has done to the services.
+        if audited.edits or not self._is_announced:
+            await self._store.audit.record(
+                audited.kind, audited.author, audited.what, audited.edits, is_certain=is_certain
+            )
 
     def _check_quota(self, operation: Operation) -> None:
         """Raise FileError if the operation would exceed a per-user quota. Subclasses override this; the default

@@ -20,7 +20,7 @@ from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
 from totemd.files.core.survey import Flood
 from totemd.files.reserved import WEB_FEATURE
-from totemd.files.store.admission import Hooks, role_in
+from totemd.files.store.admission import Hello, Hooks
 from totemd.files.store.callers import caller_with, is_privileged, peer_credentials, peer_pid
 from totemd.files.store.interface import CHANGE, READ_FEATURES, Interface, find_request
 from totemd.files.store.locks.requests import ACQUIRE, LOCK_FEATURES, LOCK_REQUESTS, USER_LOCKS_MAX
@@ -189,7 +189,7 @@ class Server:
                     self._waits,
                     self._receipts,
                     self._hooks,
-                    connection.role,
+                    connection.hello,
                 )
                 await self._serve_requests(connection, interface, caller)
         except OSError:
@@ -295,7 +295,7 @@ class _Connection:
         self.outbox = Outbox()
         self.client = ""
         """The name in the client's hello."""
-        self.role = ""
+        self.hello = Hello()
         self._socket = client
         self._readiness = readiness
         self._waits = waits
@@ -353,7 +353,8 @@ class _Connection:
             while (frame := await self._receive()) is not None:
                 hello = frame.get("hello")
                 if isinstance(hello, dict) and hello.get("protocol") == PROTOCOL:
-                    self.client, self.role = str(hello.get("client")), role_in(hello)
+                    self.hello = Hello.parse(hello)
+                    self.client = self.hello.client
                     await self.send_frame(welcome)
                     return True
                 refusal = {

@@ -51,6 +51,7 @@ from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.survey import Flood, Mounts, Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.core.writes.progress import UNICAST_ACK_S
+from totemd.files.store.audit import Audit, Note
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
 from totemd.files.store.locks.presence import Presence
@@ -58,7 +59,6 @@ from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.secrets.copies import Copies
-from totemd.files.store.token_writes import TokenWrites
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
@@ -105,7 +105,7 @@ class FileStore:
         """The most that one of the large buffers may hold on this host."""
         self.view.queued_bytes_max = min(self.view.queued_bytes_max, self.buffer_bytes)
         self.subtrees = Subtrees(self.buffer_bytes)
-        self.token_writes = TokenWrites(self.note_in_history, socket)
+        self.audit = Audit(self._send_note, socket)
         self.copies = Copies()
         self.marking_refusal = ""
         """Names the nodes, also absent ones, that would not withhold a secret. Empty if there are none."""
@@ -302,10 +302,14 @@ class FileStore:
 
     async def note_in_history(self, kind: str, text: str) -> None:
         """Add an event to this node's history of cluster events. Raise FileError if the daemon is unreachable."""
+        await self._send_note(lambda features: requests.history_note(kind, text))
+
+    async def _send_note(self, note: Note) -> None:
         if self._daemon is None:
             raise FileError("no_quorum", REASONS["apart"])
         try:
-            await self._daemon.ask(requests.history_note(kind, text))
+            if request := note(self._daemon.welcome.features):
+                await self._daemon.ask(request)
         except TotemdClientError as error:
             raise FileError("no_quorum", f"cannot record the event in the cluster history: {error}") from None
 
@@ -397,7 +401,7 @@ class FileStore:
             await nursery.start(self.readiness.run)
             nursery.start_soon(self.disk.run, self.readiness, self._on_written, self.log)
             nursery.start_soon(self._marks_file.keep_saved, self._marks)
-            nursery.start_soon(self.token_writes.run)
+            nursery.start_soon(self.audit.run)
             last_logged = ""
             while True:
                 try:

@@ -128,6 +128,11 @@ class Admin:
         """Return the version that this client last gave the definition of a service, or 0 if it has not written it."""
         return self._access.written.get(f"{DEFINITIONS}/{name}", 0)
 
+    @property
+    def has_written(self) -> bool:
+        """Whether this client has changed anything."""
+        return bool(self._access.written)
+
     # Reading
 
     def overview(self) -> Overview:

@@ -1,6 +1,9 @@
 """Handlers for the client requests that query, follow and append to the log of cluster events (the history)."""
 
+import json
 from typing import Final
+
+import msgpack
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import NODE_ID, Argument, Arguments, Kind, choice, integer, text
@@ -10,19 +13,30 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.naming import mention, say
-from totemd.services.history.event import SERVICE_KINDS, TEXT_MAX, TIME_MAX, EventKind, HistoryEvent
+from totemd.services.history.event import (
+    CHANGE_KINDS,
+    DEPTH_MAX,
+    SERVICE_KINDS,
+    TEXT_MAX,
+    TIME_MAX,
+    EventKind,
+    HistoryEvent,
+    is_json_compatible,
+)
 from totemd.services.history.service import History
 
 EVENTS_MAX: Final = 1000
 """The maximum number of cluster history events that a client can fetch with one request."""
 
-_CLIENT_KINDS: Final = (EventKind.FILE_RESCUED, EventKind.TOKEN_WRITE, *SERVICE_KINDS)
+_CLIENT_KINDS: Final = (EventKind.FILE_RESCUED, *CHANGE_KINDS, *SERVICE_KINDS)
 """The kinds of event that clients may add to the cluster history.
 
 Other kinds are rejected, so that a client cannot forge the events on which fault diagnosis relies.
 """
 
 _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
+_DETAILS_CHARACTERS_MAX: Final = 8000
+_OWN_DETAILS: Final = frozenset({"mentions", "ring_seq", "recorded_time"})
 
 
 def _history(services: Services) -> History:
@@ -66,9 +80,23 @@ def _track(services: Services, client: Client, ident: int, given: Arguments) -> 
 
 def _note(services: Services, client: Client, ident: int, given: Arguments) -> object:
     history = _history(services)
-    details = {"service": given["service"]} if given["service"] else {}
+    details = dict(given["details"] or {})
+    if given["service"]:
+        details["service"] = given["service"]
     history.note(given["kind"], say("{} {}", mention(history.own.node), given["text"]), (history.own.node,), details)
     return {}
+
+
+def _details(value: object) -> dict[str, object]:
+    """Decode a JSON object. The client protocol allows no maps in requests ([NAT-1])."""
+    try:
+        details = json.loads(text(_DETAILS_CHARACTERS_MAX).convert(value))
+        msgpack.packb(details)
+    except (RecursionError, OverflowError):
+        raise ValueError from None
+    if type(details) is not dict or not is_json_compatible(details, DEPTH_MAX) or _OWN_DETAILS & details.keys():
+        raise ValueError
+    return details
 
 
 def _time(value: object) -> float:
@@ -112,6 +140,7 @@ HISTORY_REQUESTS = (
             Argument("kind", choice(*map(str, _CLIENT_KINDS))),
             Argument("text", text(TEXT_MAX)),
             Argument("service", text(255, empty=True), False, ""),
+            Argument("details", Kind("a small JSON object", _details), False),
         ),
         _note,
         administrative=True,

@@ -51,6 +51,7 @@ class EventKind(StrEnum):
     FILE_RESCUED = "file_rescued"
     TOKEN_ACTION = "token_action"
     TOKEN_WRITE = "token_write"
+    USER_CHANGE = "user_change"
     SERVICE_STARTED = "service_started"
     SERVICE_STOPPED = "service_stopped"
     SERVICE_FAILED = "service_failed"
@@ -66,6 +67,9 @@ SERVICE_KINDS: Final = (
     EventKind.SERVICE_BLOCKED,
 )
 """The kinds of event about highly available services."""
+
+CHANGE_KINDS: Final = (EventKind.USER_CHANGE, EventKind.TOKEN_ACTION, EventKind.TOKEN_WRITE)
+"""The kinds of event that say who has changed something."""
 
 
 @record

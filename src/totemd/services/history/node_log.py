@@ -15,6 +15,13 @@ from totemd.services.history.event import SERVICE_KINDS, EventKind, HistoryEvent
 ENTRY_OVERHEAD: Final = 16
 """Maximum per-event overhead on disk, in bytes."""
 
+_QUARTERS: Final[tuple[tuple[str, ...], ...]] = (
+    (EventKind.TOKEN_ACTION, EventKind.USER_CHANGE),
+    (EventKind.TOKEN_WRITE,),
+    SERVICE_KINDS,
+)
+"""The kinds that share a quarter of the log. The last quarter is always left to the events of the ring."""
+
 
 @record
 class Entry:
@@ -53,17 +60,16 @@ class NodeLog:
         self.last = entry.number
         self._entries.append(entry)
         self._bytes += entry.size_bytes
-        if entry.kind in (EventKind.TOKEN_ACTION, EventKind.TOKEN_WRITE):
-            self._trim((entry.kind,))
-        elif entry.kind in SERVICE_KINDS:
-            self._trim(SERVICE_KINDS)
+        for kinds in _QUARTERS:
+            if entry.kind in kinds:
+                self._trim(kinds)
         while self._bytes > HISTORY_BYTES_PER_NODE_MAX:
             self._bytes -= self._entries.popleft().size_bytes
 
     def _trim(self, kinds: tuple[str, ...]) -> None:
         """Drop the oldest events of the given `kinds` until they use at most a quarter of the log's size limit.
 
-        This keeps a busy API client or a failing service from filling the log.
+        This keeps a busy client or a failing service from filling the log.
         """
         entries = [entry for entry in self._entries if entry.kind in kinds]
         excess = sum(entry.size_bytes for entry in entries) - HISTORY_BYTES_PER_NODE_MAX // 4

@@ -1,0 +1,95 @@
+"""What the history is told about a change of the services' files."""
+
+import json
+from itertools import count
+
+import pytest
+
+from totemd.documents import encode
+from totemd.files.core.state import State
+from totemd.files.core.steps import Put, Remove, Rename, SetRights
+from totemd.files.core.tree import Rights
+from totemd.files.reserved import AGENTS, FENCE_DEVICES, FENCE_SECRETS, FIREWALL, GUESTS
+from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Policy
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
+from totemd.ha.settings import BLANK, with_values
+from totemd.ha.store.edits import edits_of
+from totemd.ownership.rules import Contender, OwnerRecord, Terms
+
+PATH = f"{DEFINITIONS}/web"
+SECRET = "hunter2"
+
+
+def web(**values):
+    return encode(with_values(BLANK, {"units": ("web.service",), **values}))
+
+
+def record(instance):
+    return encode(OwnerRecord(Contender(instance, 2), Terms()))
+
+
+def tree_with(files):
+    tree = State().tree
+    versions = count(10)
+    for path in (ROOT, DEFINITIONS, OWNERS, "/saved"):
+        tree.make_directory(path, next(versions), 0, Rights(0o755))
+    for path, data in files.items():
+        tree.put(path, data, next(versions), 0, Rights(0o644), if_version=0)
+    return tree
+
+
+def edits(*steps, with_files=True):
+    tree = tree_with({PATH: web(), "/saved/web": web(check_failures=9), f"{OWNERS}/web": record("runner")})
+    return edits_of(tree, steps, {2: "ling"}, with_files=with_files)
+
+
+@pytest.mark.parametrize(
+    ("steps", "actions"),
+    [
+        ([Put(PATH, web())], []),
+        ([Put(PATH, web(check_failures=9, request=1))], ["change"]),
+        ([Rename("/saved/web", PATH)], ["change"]),
+        ([Put(f"{PATH}.new", web(check_failures=9)), Rename(f"{PATH}.new", PATH)], ["change"]),
+        ([Rename(DEFINITIONS, "/old"), Rename("/saved", DEFINITIONS)], ["change"]),
+        ([Rename(PATH, f"{DEFINITIONS}/www")], ["remove", "add"]),
+        ([Remove(ROOT, whole=True)], ["remove"]),
+        ([Put(PATH, b"{")], ["invalid"]),
+        ([Put(f"{DEFINITIONS}/new", b"")], []),
+        ([Put(f"{PATH}~", web())], []),
+        ([SetRights(PATH, 0o666)], ["chmod"]),
+        ([SetRights(PATH, mtime_ns=1)], []),
+        ([Put(f"{OWNERS}/web", record(""))], ["takeover"]),
+        ([Put(POLICY, encode(Policy(maintenance=True, drained=(2,))))], ["maintenance-on", "drain"]),
+        ([Put("/application/file", b"x"), Put(f"{GUESTS}/.claims", b"x")], []),
+    ],
+)
+def test_every_way_of_writing_is_described_by_its_effect(steps, actions):
+    assert [edit.facts["action"] for edit in edits(*steps)] == actions
+
+
+def test_the_mount_names_files_by_id():
+    tree = tree_with({PATH: web()})
+    (edit,) = edits_of(tree, [Put(tree.find(PATH).ident, web(prefer=(2,)))], {}, with_files=True)
+    assert edit.facts["settings"] == [{"key": "prefer", "old": [], "new": [2]}]
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        Put(PATH, web(check=f"http://db/?password={SECRET}")),
+        Put(PATH, web(check=f"https://db/hooks/{SECRET}")),
+        Put(PATH, web(check=f"http://admin:{SECRET}@db/")),
+        Put(PATH, web(follow=f"tcp://db:1#{SECRET}")),
+        Put(PATH, web(follow=FOLLOWS_COMMAND, check_command=f"mysql -p{SECRET}")),
+        Put(f"{DEFINITIONS}/new", web(check_command=SECRET)),
+        Rename(f"/private/{SECRET}", f"{GUESTS}/vm.qemu"),
+        *(Put(f"{directory}/1", SECRET.encode()) for directory in (AGENTS, FENCE_DEVICES, FIREWALL, GUESTS)),
+    ],
+)
+def test_no_secret_is_recorded(step):
+    (edit,) = edits(step, Put(f"{FENCE_SECRETS}/1", SECRET.encode()))
+    assert SECRET not in edit.text + json.dumps(edit.facts)
+
+
+def test_the_state_that_programs_keep_beside_the_guests_is_not_recorded():
+    assert edits(Put(f"{GUESTS}/vm.run", b"1"), with_files=False) == []
