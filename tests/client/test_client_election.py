@@ -333,3 +333,35 @@ def test_cancelling_a_task_repeatedly_does_not_stop_its_resignation(node, path):
 
     asyncio.run(main())
     assert win(election(node, path))
+
+
+def test_an_election_can_wait_for_a_node_that_has_not_started(monkeypatch):
+    manual = (Path(__file__).parents[2] / "docs" / "elections.md").read_text()
+    tokens = []
+
+    async def serve(token):
+        tokens.append(token)
+        raise InterruptedError
+
+    with Cluster(1) as cluster, ThreadPoolExecutor() as pool:
+        (node,) = cluster.nodes
+        for name, value in node.environment.items():
+            monkeypatch.setenv(name, value)
+        node.stop()
+        for options in ({}, {"wait_s": 0.1}):
+            with pytest.raises(CannotConnect):
+                win(Election("/leader", **options))
+        with pytest.raises(TimeoutError):
+            win(Election("/leader", wait_s=None), timeout_s=0.1)
+
+        example = {"serve": serve}
+        exec(manual.partition("```python\n")[2].partition("```")[0], example)
+        looping = pool.submit(asyncio.run, asyncio.wait_for(example["run"](), WAIT_S))
+        winning = pool.submit(win, Election("/leader", wait_s=WAIT_S))
+        watching = pool.submit(Election("/nobody", wait_s=WAIT_S).leader)
+        time.sleep(0.3)
+        node.start()
+        assert winning.result()[0]
+        assert watching.result() is None
+        assert isinstance(looping.exception(), InterruptedError)
+        assert len(tokens) == 1
