@@ -162,6 +162,8 @@ def test_applying_an_export_changes_nothing(values, version):
         values.setdefault("check_command", "true")
     cluster = Cluster(version)
     cluster.define("web", **values)
+    # Only a service that has run may start after one that is gone.
+    cluster.documents[f"{OWNERS}/web"] = OwnerRecord(Contender(), BLANK.terms, ran_on=1)
     view = cluster.view()
     text = export(view.snapshot.definitions, node_names(view))
     assert cluster.apply(text, prune=True, is_token=True) == {}

@@ -8,6 +8,7 @@ from totemd.client.records import sees_peer
 from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests
 from totemd.ha.core.model.conditions import Condition, Effect
+from totemd.ha.core.model.contradictions import idle_setting
 from totemd.ha.core.model.definitions import Definition, Fencing
 from totemd.ha.core.model.job_runs import latest_runs
 from totemd.ha.core.model.observation import (
@@ -215,6 +216,14 @@ class DeviceStatus:
 
 
 @record
+class FaultySettings:
+    """Settings that are in force, although a command would have refused them."""
+
+    name: str
+    text: str
+
+
+@record
 class Overview:
     """The state of all highly available services.
 
@@ -231,6 +240,7 @@ class Overview:
     """The nodes whose services would not fit on the others."""
     overcommitted: tuple[Overcommitment, ...] = ()
     """The nodes that lack memory now."""
+    faulty_settings: tuple[FaultySettings, ...] = ()
 
 
 class View(Cluster):
@@ -289,7 +299,15 @@ class View(Cluster):
             self.fence_devices(),
             self._memory_shortages(),
             overcommitted_now(self),
+            tuple(self._faulty_settings()),
         )
+
+    def _faulty_settings(self) -> Iterator[FaultySettings]:
+        for name, definition in sorted(self.snapshot.definitions.items()):
+            if text := self.snapshot.contradictions.get(name) or idle_setting(name, definition):
+                yield FaultySettings(name, text)
+            elif definition.allow and self.labels.keys().isdisjoint(definition.allow):
+                yield FaultySettings(name, "none of the nodes in --allow is in this cluster")
 
     def _memory_shortages(self) -> tuple[MemoryShortage, ...]:
         placements = self.placements.values()

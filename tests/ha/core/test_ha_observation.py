@@ -241,7 +241,7 @@ def test_a_copy_is_critical_and_keeps_the_owner_in_place():
     assert standby.state is State.STOPPING
     assert findings(cluster)[0] == "services.copy"
     assert [(node.ready, node.has_copy) for node in status(cluster).nodes[:2]] == [(False, False), (False, True)]
-    cluster.change(allow=(3,))
+    cluster.change(allow=(3,), prefer=())
     cluster.run()
     assert owner.state is State.RUNNING
     standby.state = State.STOPPED

@@ -142,7 +142,7 @@ def change_database(cluster, **settings):
 
 def test_a_service_starts_once_the_other_runs_on_any_node():
     cluster = RunnerWorld(2, prefer=(1,))
-    cluster.change(after=("s1", "removed"))
+    cluster.change(after=("s1",))
     change_database(cluster, started=False, prefer=(3,))
     assert cluster.run(1000) == []
     change_database(cluster, started=True)

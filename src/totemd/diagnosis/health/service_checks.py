@@ -248,6 +248,7 @@ def _all_warnings(overview: Overview, codes: Mapping[str, str]) -> list[Finding]
 def failover(overview: Overview) -> list[Finding]:
     """Check that each running highly available service could fail over to another node."""
     risks = [found("service_failover.invalid", path=path, error=error) for path, error in overview.invalid.items()]
+    risks += [found("service_failover.settings", service=one.name, text=one.text) for one in overview.faulty_settings]
     broken = (one for one in overview.fence_devices if one.problem)
     risks += [found("service_failover.fence_device", (one.nodeid,), text=one.problem, id=one.nodeid) for one in broken]
     risks += map(_overcommitted, overview.overcommitted)

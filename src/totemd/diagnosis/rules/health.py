@@ -297,6 +297,11 @@ RULES: Final = {
         "correct or delete that file; `{command}` shows the effect",
         "totemctl service status",
     ),
+    "service_failover.settings": Rule(
+        "service {service} has settings that a command would have refused: {text}",
+        "correct them; `{command}` shows them",
+        "totemctl service status {service}",
+    ),
     "service_failover.maintenance": Rule(
         "maintenance is on, so no highly available service is restarted or moved",
         "to end maintenance, run {command}",

@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import TypeAlias
 
 from totemd.documents import InvalidDocument, decode
+from totemd.ha.core.model.contradictions import contradictions, has_run_with, with_dependents
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, validate_name
 from totemd.ha.core.model.entries import with_conditions
 from totemd.ha.core.model.paths import AMENDMENTS, DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, amendment_path
@@ -30,6 +31,7 @@ class ParsedFile:
         self.document: Document | None = None
         self.error = ""
         self.exclusive: list[str] = []
+        self.checksum = 0
         self.payloads: tuple[PayloadName, ...] = ()
         self.fitness: dict[str, Fitness] = {}
         try:
@@ -51,6 +53,7 @@ class ParsedFile:
             elif directory == DEFINITIONS:
                 self.document = definition = decode(Definition, data)
                 self.exclusive = sorted(definition.resources.exclusive)
+                self.checksum = definition.resources.checksum
                 self.payloads = definition.named_payloads
         except InvalidDocument as error:
             self.error = str(error)
@@ -80,6 +83,8 @@ class Snapshot:
         self.fence_devices: dict[NodeId, FenceDevice] = {}
         self.invalid: dict[str, str] = {}
         """An error message for each file that failed to parse or validate, by path."""
+        self.contradictions: dict[str, str] = {}
+        """By service, a fault that would make the definition invalid if the service had not run with its parts."""
         self.exposed: set[str] = set()
         """The invalid files that were not read, because users other than root can write them. Commands fill it in."""
         self._users: dict[str, str] = {}
@@ -88,14 +93,19 @@ class Snapshot:
         self._files: dict[str, ParsedFile] = {}
         known = previous._files if previous else {}
         known = known | {file.path: file for file in parsed}
-        # If two definitions conflict, the older one stays valid.
+        defining: list[ParsedFile] = []
         for path in sorted(sorted(files), key=self.versions.__getitem__):
             file, data = known.get(path), files[path][1]
             if file is None or file.data != data:
                 file = ParsedFile(path, data)
             self._files[path] = file
-            if error := file.error or self._add(file):
-                self.invalid[path] = error
+            if file.error:
+                self.invalid[path] = file.error
+            elif isinstance(file.document, Definition):
+                defining.append(file)
+            else:
+                self._add(file)
+        self._admit(defining)
         for nodeid in self.reports:
             self._amend(nodeid, previous)
 
@@ -125,15 +135,46 @@ class Snapshot:
         self.reports[nodeid] = replace(report, services=tuple(entries.values()))
         self.fitness[nodeid] = {name: with_conditions(one) for name, one in entries.items()}
 
-    def _add(self, file: ParsedFile) -> str:
+    def _admit(self, files: list[ParsedFile]) -> None:
+        """Decide which definitions are valid. `files` has the older ones first (OWN-37)."""
+        unproven = {file.name for file in files if not has_run_with(file.checksum, self.owners.get(file.name))}
+        if self._define(files):
+            # Every command rewrites a file, so the age alone would hand a running service's parts to the other one.
+            files = sorted(files, key=lambda file: (file.name in unproven, not self._runs_with(file)))
+            self.invalid |= self._define(files)
+        unproven &= self.definitions.keys()
+        names = {path.removeprefix(f"{DEFINITIONS}/") for path in self.invalid} | self.definitions.keys()
+        found = contradictions(self.definitions, names, unproven)
+        self.contradictions = {name: text for name, text in found.items() if name not in unproven}
+        faulty = {name: text for name, text in found.items() if name in unproven}
+        if faulty:
+            held_back = with_dependents(faulty, self.definitions, unproven)
+            self.invalid |= {f"{DEFINITIONS}/{name}": text for name, text in held_back.items()}
+            self._define([file for file in files if file.path not in self.invalid])
+
+    def _runs_with(self, file: ParsedFile) -> bool:
+        record = self.owners.get(file.name)
+        return record is not None and bool(record.owner.instance) and has_run_with(file.checksum, record)
+
+    def _define(self, files: Iterable[ParsedFile]) -> dict[str, str]:
+        """Make these the definitions, except those that conflict with an earlier one. Return those errors, by path."""
+        self.definitions = {}
+        self._users = {}
+        self._namers = {}
+        errors = {}
+        for file in files:
+            assert isinstance(file.document, Definition)
+            if conflict := self._conflict(file.name, file.exclusive, file.payloads):
+                errors[file.path] = conflict
+            else:
+                self._assign(file.name, file.exclusive, file.payloads)
+                self.definitions[file.name] = file.document
+        return errors
+
+    def _add(self, file: ParsedFile) -> None:
         name, document = file.name, file.document
         if isinstance(document, OwnerRecord):
             self.owners[name] = document
-        elif isinstance(document, Definition):
-            if conflict := self._conflict(name, file.exclusive, file.payloads):
-                return conflict
-            self._assign(name, file.exclusive, file.payloads)
-            self.definitions[name] = document
         elif isinstance(document, NodeReport):
             self.reports[int(name)], self.fitness[int(name)] = document, file.fitness
             self._sources[int(name)] = [file]
@@ -141,7 +182,6 @@ class Snapshot:
             self.policy = document
         elif isinstance(document, FenceDevice):
             self.fence_devices[int(name)] = document
-        return ""
 
     @cached_property
     def unexplained_owners(self) -> dict[str, OwnerRecord]:

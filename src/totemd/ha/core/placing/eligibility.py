@@ -78,7 +78,13 @@ class Eligibility:
     def is_allowed(self, nodeid: NodeId) -> bool:
         """Return whether the service's definition lets it run on a node."""
         allow = self._definition.allow
-        return not allow or nodeid in allow
+        if not allow or nodeid in allow:
+            return True
+        # A file that was put back makes no request. It must not stop a service that has nowhere to go (OWN-37).
+        standing = self._standing
+        return (
+            nodeid == standing.host and not standing.is_requested and self._sightings.reports.keys().isdisjoint(allow)
+        )
 
     def is_only_drained(self, nodeid: NodeId) -> bool:
         """Return whether, of all settings, only its drain keeps the service off a node."""

@@ -40,6 +40,7 @@ class Placement:
         self.has_heedless_runners = bool(self.predecessors) and has_heedless_runners(snapshot)
         """Whether some node would start the service despite them."""
         self.memory_mib = definition.memory_mib or self.sightings.guests_mib()
+        self.contradiction = snapshot.contradictions.get(name, "")
         self.fenceable = snapshot.fence_devices.keys()
         """The nodes that have a fence device."""
         self.switchable = with_switches(snapshot.fence_devices)
@@ -117,4 +118,7 @@ class Placement:
 
     def why_waiting(self) -> str:
         """Name the services in `awaited`."""
-        return f"the service waits for {', '.join(self.awaited)} to run"
+        text = f"the service waits for {', '.join(self.awaited)} to run"
+        if self.contradiction:
+            text += f" ({self.contradiction}; correct that with `totemctl service set`)"
+        return text
