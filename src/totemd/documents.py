@@ -13,10 +13,6 @@ from totemd.errors import OperatorError
 T = TypeVar("T")
 
 BLOCK_BYTES: Final = 1024
-"""The JSON files of services and elections are padded to a multiple of this size.
-
-The padding reserves space, so that they can still be updated when the replicated file system is full.
-"""
 
 INTEGER_MAX: Final = 2**63 - 1
 
@@ -71,17 +67,21 @@ class InvalidDocument(OperatorError):
 
 
 def encode(document: Any) -> bytes:
-    """Encode a dataclass instance as JSON, padded with spaces to a multiple of BLOCK_BYTES."""
-    return _padded(json.dumps(document, default=_as_object))
+    """Encode a dataclass instance as one line of JSON."""
+    return json.dumps(document, default=_as_object).encode() + b"\n"
 
 
 def encode_tersely(document: Any) -> bytes:
     """Like `encode`, without the fields that have their default value."""
-    return _padded(json.dumps(document, default=_without_defaults, separators=(",", ":")))
+    return json.dumps(document, default=_without_defaults, separators=(",", ":")).encode() + b"\n"
 
 
-def _padded(text: str) -> bytes:
-    return f"{text}{' ' * (-(len(text) + 1) % BLOCK_BYTES)}\n".encode()
+def padded(encoded: bytes) -> bytes:
+    """Pad a result of `encode` with spaces to a multiple of BLOCK_BYTES, as release 0.5 did with all documents.
+
+    An election's file is an application's, and has no reserved room. Padded, it can be updated in full files.
+    """
+    return encoded[:-1] + b" " * (-len(encoded) % BLOCK_BYTES) + b"\n"
 
 
 def decode(kind: Callable[..., T], data: bytes) -> T:

@@ -5,7 +5,7 @@ from dataclasses import asdict
 
 import pytest
 
-from totemd.documents import encode
+from totemd.documents import encode, padded
 from totemd.files.core.errors import FileError
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
@@ -53,7 +53,11 @@ def variations(document):
 
 def test_only_the_target_and_the_drained_nodes_are_free():
     assert steers(MakeDirectory(OWNERS, True), KEEP, Put(PATH, encode(replace(WEB, request=6, restart=6)), 4))
-    free = {key for key, new in variations(asdict(MOVED)) if steers(KEEP, Put(PATH, encode(new), 4))}
+    assert not steers(KEEP, Put(PATH, encode(replace(MOVED, stopped_for_handover=True)), 4))
+    moved = asdict(MOVED)
+    # A started service has the default, which is not encoded.
+    del moved["stopped_for_handover"]
+    free = {key for key, new in variations(moved) if steers(KEEP, Put(PATH, encode(new), 4))}
     assert free == {"target", "manner"}
     policy = Policy(drained_live=(2,), drained_save=(3,))
     free = {key for key, new in variations(asdict(policy)) if steers(Put(POLICY, encode(new), 3))}
@@ -90,3 +94,11 @@ def test_an_admins_stop_or_maintenance_holds():
             assert not steers(KEEP, Put(PATH, encode(new), 4), stored=stored)
     for new in (Policy(), Policy(True, (1,))):
         assert not steers(Put(POLICY, encode(new), 3), maintenance=True)
+
+
+def test_a_command_of_the_previous_release_may_steer_with_its_padding():
+    data = encode(MOVED)
+    assert padded(data) == data.rstrip().ljust(len(padded(data)) - 1) + b"\n"
+    assert len(padded(data)) in (1024, 2048)
+    assert steers(Put(POLICY, padded(KEEP.data), 3), Put(PATH, padded(data), 4))
+    assert not steers(KEEP, Put(PATH, data + b" ", 4))

@@ -156,3 +156,41 @@ def test_a_store_waits_for_its_outdated_daemon_to_be_restarted(fifth_release, tm
         )
         switch(node, NEW)
         wait_writable([store])
+
+
+def test_reserved_room_begins_with_the_last_upgrade_and_survives_a_downgrade(previous_release, tmp_path_factory):
+    """FIL-44."""
+    with managed_cluster(tmp_path_factory.mktemp("room"), 3, token_ms=3000) as cluster:
+        for store in cluster.stores:
+            store.python = previous_release.python
+        stores = cluster.start_stores()
+        numbers = count()
+
+        def takes_record():
+            wait_writable(stores)
+            with open_files(stores[0].socket) as files:
+                steps = [
+                    {"do": "directory", "path": "/guests", "may_exist": True},
+                    {"do": "put", "path": f"/guests/{next(numbers)}", "data": b"x"},
+                ]
+                try:
+                    files.change(steps)
+                except Refused as refusal:
+                    if refusal.code != "full":
+                        raise
+                    return False
+                finally:
+                    check_equal(stores)
+            return True
+
+        with open_files(stores[0].socket) as files:
+            files.put("/log", b"x")
+            files.set_limits(total_bytes=files.status()["bytes"])
+        for store in stores:
+            assert not takes_record()
+            switch(store, NEW)
+        assert takes_record()
+        switch(stores[2], previous_release.python)
+        assert not takes_record()
+        switch(stores[2], NEW)
+        assert takes_record()

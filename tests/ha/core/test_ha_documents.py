@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.documents import BLOCK_BYTES, InvalidDocument, decode, encode
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.snapshot import Snapshot
@@ -25,7 +25,6 @@ def test_an_edited_value_is_rejected_or_kept(data, value):
     assert len(snapshot.invalid) + len(snapshot.definitions) == 1
     for found in snapshot.definitions.values():
         assert json.loads(encode(found)) == content
-        assert len(encode(found)) % BLOCK_BYTES == 0
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from totemd.client._files_async import open_files_async
 from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S
 from totemd.client.errors import LeadershipLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.sockets import this_process
-from totemd.documents import encode
+from totemd.documents import encode, padded
 from totemd.host.clock import clock, sleep_s
 from totemd.ids import NodeId
 from totemd.ownership.rules import (
@@ -202,7 +202,7 @@ class Candidate:
             self._step(now)
 
         self._has_written = True
-        self._follower.write(self._state.path, encode(wanted), wanted.previous, written)
+        self._follower.write(self._state.path, padded(encode(wanted)), wanted.previous, written)
 
     async def _resign(self) -> bool:
         """Give up the leadership, so that a successor can take over without waiting.
@@ -217,7 +217,7 @@ class Candidate:
                 found, version = await self._state.read(store)
                 if found is not None and found.owner == self._me:
                     released = OwnerRecord(Contender(), found.terms, previous=version)
-                    await store.put(self._state.path, encode(released), if_version=version)
+                    await store.put(self._state.path, padded(encode(released)), if_version=version)
                 return True
         return False
 
