@@ -8,8 +8,9 @@ from totemd.client.errors import Refused
 from totemd.ha.admin.handovers import is_wanted
 from totemd.ha.admin.order import dependents_first, holdup
 from totemd.ha.admin.requests import summary
+from totemd.ha.admin.settings import keeps_running
 from totemd.ha.core.local.check_times import detection_s
-from totemd.ha.core.model.definitions import Definition, same_resources
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.service_file.writing import export
 from totemd.ha.status import View, failure_logs
@@ -113,7 +114,7 @@ class Watch:
 
     def _periods(self, view: View, names: Collection[str]) -> dict[str, float]:
         """Return how long each service must run before harm to it would have shown."""
-        has_taken_away = any(self._is_disturbed(view, name) for name in self._before.snapshot.definitions)
+        has_taken_away = any(self._has_lost_part(view, name) for name in self._before.snapshot.definitions)
         periods = {}
         for name in names:
             period_s = self._own_period_s(view, name) if name in self._changed else 0.0
@@ -144,7 +145,16 @@ class Watch:
         if new is None:
             return True
         has_moved = view.placement(name).standing.owner != self._before.placement(name).standing.owner
-        return has_moved or not same_resources(old.resources, new.resources)
+        return has_moved or not keeps_running(self._before, name, old, new)
+
+    def _has_lost_part(self, view: View, name: str) -> bool:
+        """Return whether a unit or address of the service has left its place, for a moment or for good."""
+        if self._is_disturbed(view, name):
+            return True
+        if not self._before.placement(name).standing.runs:
+            return False
+        old = self._before.snapshot.definitions[name]
+        return not old.resources.exclusive <= view.snapshot.definitions[name].resources.exclusive
 
     def _harm(self, view: View, names: Collection[str]) -> Iterator[str]:
         for name in names:

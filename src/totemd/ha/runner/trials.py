@@ -37,7 +37,7 @@ async def with_trials(
 ) -> Assessment:
     """Add what the proposed checks say on this node, which must be an allowed one.
 
-    `environment` is that of the service if it runs here, and the change would not restart it.
+    `environment` is that of the service if it runs here, and keeps its units and addresses.
     """
     definition = inquiry.definition
     command = _permitted_command(inquiry, stored)

@@ -231,7 +231,7 @@ class SystemdWorkload:
         self._phase_scope.cancel()
 
     def environment_for(self, definition: Definition) -> Mapping[str, str] | None:
-        """Return the variables of the health check if the service runs here, and `definition` would not restart it."""
+        """Return the variables of the health check if the service runs here with the parts of `definition`."""
         is_kept = self.state is State.RUNNING and same_resources(self.resources, definition.resources)
         return self._parts.environment.variables if is_kept else None
 

@@ -56,6 +56,12 @@ class File:
                 "check": f"tcp://{NETWORK.format(100)}:{PORT}",
             },
             "web": {"unit": ["server2.service"], "address": [address(1)], "check-command": "true"},
+            "mail": {
+                "unit": [f"server{SERVERS - 1}.service"],
+                "address": [address(100), address(101)],
+                "check": f"tcp://{NETWORK.format(200)}:{PORT + SERVERS - 1}",
+                "startup-time": "5s",
+            },
             "front": {"address": [address(2), address(3)], "follow": PROXY},
             "beside": {"address": [address(4)], "follow": "systemctl is-active -q server2"},
         }
@@ -167,6 +173,10 @@ def _replace_checked_address(file: File, random: Random) -> None:
     file.of("db")["address"] = [file.unused_address(random)]
 
 
+def _drop_own_checked_address(file: File, _: Random) -> None:
+    file.of("mail")["address"].remove(address(100))
+
+
 def _rename_with_typo(file: File, random: Random) -> None:
     file.rename("front")
     file.of("front")["follow"] = random.choice(UNRUNNABLE + SAYING_NO)
@@ -197,6 +207,7 @@ MISTAKES: dict[str, Edit] = {
     "new-unit-ends": _add_brief,
     "followed-unit-replaced": _replace_followed_unit,
     "checked-address-replaced": _replace_checked_address,
+    "own-checked-address-dropped": _drop_own_checked_address,
     "allow-elsewhere": _allow_elsewhere,
     "rename-with-typo": _rename_with_typo,
     "pass-to-typo": _pass_to_typo,
