@@ -586,6 +586,17 @@ def test_write_fails_exactly_if_the_quota_would_be_exceeded(old, new, flags, pro
     assert (program.read(), program.said) == (files.get("/f").data, [])
 
 
+def test_a_directorys_quota_gives_enospc(program, files, rescued):
+    files.make_directory("/d")
+    files.put("/d/f", b"old")
+    files.put("/totemd-quotas", b"5 1 /d\n")
+    number = program.begin(os.O_WRONLY, "/d/f")
+    program.pwrite(number, bytes(6), 0)
+    assert refused(lambda: program.close(number)) == errno.ENOSPC
+    assert refused(lambda: program.begin(os.O_WRONLY, "/d/g")) == errno.ENOSPC
+    assert [(entry.path, entry.size) for entry in files.list("/d")] == [("/d/f", 3)]
+
+
 def test_drafts_share_the_quota_and_an_incomplete_one_is_not_committed(program, files, small, rescued):
     first, second = (program.begin(os.O_WRONLY | os.O_EXCL, path) for path in ("/f", "/g"))
     program.pwrite(first, bytes(60), 0)
