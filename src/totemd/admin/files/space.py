@@ -28,6 +28,12 @@ _ATTEMPTS: Final = 20
 _ONLY_ROOT: Final = "only root may list or set quotas; `totemctl files du` shows those of your directories"
 
 
+# The API adds warnings to a result, so it needs another name than the `FileUsage` within the store's status.
+@record
+class UsedSpace(FileUsage):
+    """Who uses the space below a directory, largest first. `is_cut` means that smaller ones are left out."""
+
+
 @record
 class DirectoryQuota:
     """A directory's quota, in which 0 is no limit, and its usage."""
@@ -37,9 +43,10 @@ class DirectoryQuota:
 
 
 @operation(Declaration("Show who uses the space", "files du", route="GET /file-usage", right="files_usage"))
-def show_file_usage(session: Session, path: FilePath = "/", depth: _Depth = 1) -> FileUsage:
+def show_file_usage(session: Session, path: FilePath = "/", depth: _Depth = 1) -> UsedSpace:
     """Show the bytes and entries below a directory, by subdirectory and by owner."""
-    return session.store.call(usage(path, depth))
+    found = session.store.call(usage(path, depth))
+    return UsedSpace(found.total, found.directories, found.owners, found.is_cut)
 
 
 @operation(Declaration("List the quotas", "files quota", route="GET /file-quotas", right="files_quota"))
