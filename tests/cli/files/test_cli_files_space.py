@@ -120,6 +120,16 @@ def test_a_directory_beyond_its_quota_returns_from_a_backup(ctl, files, tmp_path
     assert rows(ctl("quota")) == [("/zoo", 3 * 2**20, 3)]
 
 
+def test_a_tree_can_be_replaced_while_records_take_the_files_beyond_their_limits(ctl, files, tmp_path, monkeypatch):
+    monkeypatch.delenv("TOTEMD_SOCKET")
+    ctl(f"backup {tmp_path}/all.tar")
+    files.put("/apps/readme", b"x" * 50)
+    files.set_limits(total_bytes=950, entries=6)
+    files.put(QUOTAS, b"\n")
+    ctl(f"import {tmp_path}/all.tar --replace")
+    assert files.get("/apps/readme").data == bytes(50)
+
+
 def test_the_warning_names_the_largest_user_and_directory(files):
     def facts():
         return dict(file_checks.space(with_usage(files, decode(StoreStatus, files.status()))).facts)

@@ -1,5 +1,7 @@
 """The status on another node says that a runner cannot write its report."""
 
+import json
+
 import pytest
 
 from totemd.client import open_files
@@ -21,6 +23,8 @@ def test_the_status_names_a_refused_report(site):
             site.ling.halt()
             site.ling.boot()
             retry_until("the status says so", lambda: CANNOT_REPORT in problems())
+            checks = json.loads(site.ctl("health --json", None).out)["checks"]
+            assert [one["id"] for one in checks if CANNOT_REPORT in json.dumps(one)] == ["service_failover"]
         finally:
             files.set_limits(file_bytes=Limits().file_bytes)
     retry_until("all are ready", lambda: problems() == {""})

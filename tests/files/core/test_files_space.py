@@ -13,6 +13,7 @@ from totemd.files.core.entry import DIRECTORY, ROOT
 from totemd.files.core.kept_marks import KEEPS_GROUPS, KEEPS_MARKS, as_delivered, with_flag
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import GROUPS_MAX, Change, SetLimits
+from totemd.files.core.replica import Replica
 from totemd.files.core.rights import ROOT_CALLER, Caller
 from totemd.files.core.space import HEEDS_ROOMS, own_records, under_rules_of
 from totemd.files.core.state import LIMITS_MAX, State
@@ -121,6 +122,18 @@ def test_a_user_who_creates_a_directory_first_gets_no_room_and_takes_none():
     assert used == {("totemd-services",): Amount(0, 1), ("totemd-services", "nodes"): Amount(50, 2)}
 
 
+def test_nothing_counts_for_a_room_in_a_directory_that_others_can_write():
+    files = Files()
+    assert files.change(*FIRST_REPORT, SetRights(SERVICES, mode=0o777)) == ""
+    assert not any(map(any, own_records(files.state.tree).values()))
+
+
+def test_a_link_counts_with_its_target():
+    files = Files()
+    assert files.apply(SetLimits(FILE_BYTES, 3, 100)) == ""
+    assert files.change(MakeLink("/app/link", "1234"), caller=ANN) == "full"
+
+
 def test_a_room_ends_at_its_size_and_leaves_the_others_alone(full):
     assert full.change(*FIRST_REPORT, MakeDirectory(paths.LOGS)) == ""
     room = ROOM[paths.LOGS]
@@ -196,6 +209,32 @@ def test_the_rule_holds_exactly_while_no_store_of_the_previous_release_takes_par
     assert grow() == ""
 
 
+def test_the_journal_has_the_flag_so_that_a_replay_has_the_same_result(monkeypatch):
+    journaled = []
+    save = Replica._save
+
+    def note(replica, changes, cause=None):
+        journaled.append(cause)
+        save(replica, changes, cause)
+
+    group = Mixed(CURRENT, CURRENT, CURRENT)
+    monkeypatch.setattr(Replica, "_save", note)
+    group.commit(1, Change((Put("/log", b"x"),)))
+    assert [HEEDS_ROOMS in decode_operation(cause.operation).caller.groups for cause in journaled] == [True] * 3
+
+
+def test_a_state_transfer_leaves_no_outdated_totals():
+    group = Mixed(CURRENT, CURRENT, CURRENT)
+    group.commit(1, Change((MakeDirectory("/app"), Put(QUOTAS, b"10 0 /app\n"))))
+    group.commit(1, Change((Put("/app/a", bytes(10)),)))
+    state = group[3].replica.state
+    before = state.version, state.items(), {number: list(one.values()) for number, one in enumerate(state.tree.buckets)}
+    group.commit(1, Change((Remove("/app/a"),)))
+    state.load(*before)
+    change = with_flag(Change((Put("/app/b", b"x"),)), HEEDS_ROOMS)
+    assert state.apply(b"l" * 8, 1, 0, change)[0].code == "full"
+
+
 def test_all_flags_survive_in_a_full_list_of_groups():
     caller = Caller("ann", (*(f"g{number}" for number in range(GROUPS_MAX - 1)), "by:ann"))
     change = with_flag(Change((Rename("/a", "/b"),), caller), KEEPS_GROUPS)
@@ -220,6 +259,9 @@ def test_a_quota_limits_growth_by_any_step_and_user():
     assert files.change(Put("/app/c", bytes(99)), release=PREVIOUS) == ""
     # Beyond its quota, a directory can still be tidied.
     assert files.change(Rename("/app/c", "/app/d"), Put("/app/d", bytes(50))) == ""
+    assert files.change(Remove("/app/d"), Put("/app/d", bytes(50))) == ""
+    assert files.change(Rename("/app/d", "/out/d"), Put("/app/d", bytes(50))) == ""
+    assert files.change(Remove("/app/d"), Put("/app/d", bytes(51))) == "full"
 
 
 def test_a_quota_belongs_to_its_path():

@@ -11,6 +11,7 @@ import pytest
 from totemd.client import CannotConnect, Refused, open_files
 from totemd.client.blocking import connect
 from totemd.documents import decode, encode
+from totemd.files.reserved import QUOTAS
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 from totemd.ha.storage.drbd.core import RESTORED, Record
@@ -203,3 +204,38 @@ def test_a_restore_bars_the_drbd_disks_before_it_defines_their_service(site, tmp
     stored = files.get(f"{DIRECTORY}/r0")
     assert decode(Record, stored.data) == RESTORED
     assert stored.version < files.stat(f"{DEFINITIONS}/data").version
+
+
+def test_a_backup_beyond_the_limits_and_a_quota_is_restored(site, tmp_path):
+    """[FIL-44], [FIL-45]"""
+    (hake,) = site.create("hake")
+    files = site.files(hake)
+    files.make_directory("/zoo")
+    for number in range(3):
+        files.put(f"/zoo/{number}", bytes(2**20))
+    files.put(QUOTAS, b"1000 0 /zoo\n", mode=0o600)
+    status = files.status()
+    files.set_limits(total_bytes=status["bytes"], entries=status["entries"])
+    for directory in (ROOT, DEFINITIONS):
+        files.make_directory(directory)
+    # The restore adds a ledger for this disk, so it writes more than the backup has.
+    files.put(f"{DEFINITIONS}/data", encode(Definition(resources=Resources(units=("ha-drbd@r0.service",)))))
+    tree = tree_of(files)
+    backup = str(tmp_path / "sea.backup")
+    hake.run("backup", backup, *store_option(hake))
+    site.power_off(hake)
+
+    new = site.lab.add("new", 5)
+    restore = "restore", backup, "--node-name", "new", "--address", new.address, *new.files, *store_option(new)
+    new.run(*restore, status=3)
+    new.start()
+    new.store.start()
+    files = site.files(new)
+    new.run(*restore, status=3)
+    assert not (new.state / "restoring").exists()
+    assert tree.items() <= tree_of(files).items()
+    files.set_limits(total_bytes=2**23)
+    files.put("/zoo/0", b"")
+    with pytest.raises(Refused) as refusal:
+        files.put("/zoo/0", b"x")
+    assert refusal.value.code == "full"

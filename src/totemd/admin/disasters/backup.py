@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import IO, Annotated, Any, Final
 
 from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
+from totemd.admin.disasters.capacity import covering
 from totemd.admin.disasters.saved_payloads import saved_records
 from totemd.admin.errors import CommandError
+from totemd.admin.files.checks import Usage
 from totemd.admin.files.secret_files import about_withheld, holds_secret, withheld_paths
 from totemd.admin.files.staging import is_staged
 from totemd.admin.operation import Declaration, Field, operation
@@ -112,11 +114,8 @@ class Snapshot:
         if status["damaged"]:
             caveat = "this node's replica is damaged"
         self._count = int(status["entries"])
-        # A limit can be lowered below what is in use, but the backup must fit its own limits.
-        limits = Limits(**status["limits"])
-        limits = replace(
-            limits, total_bytes=max(limits.total_bytes, status["bytes"]), entries=max(limits.entries, self._count)
-        )
+        # More than a limit can be in use, but release 0.5 restores only a backup that fits its own limits.
+        limits = covering(Limits(**status["limits"]), Usage(self._count, status["bytes"]))
         self.manifest = replace(
             before, time_ns=time.time_ns(), caveat=caveat, files_version=status["applied"], limits=limits
         )

@@ -18,6 +18,7 @@ from pathlib import Path
 from struct import Struct
 from typing import IO, Final
 
+from totemd.admin.disasters.capacity import ENTRIES_MAX
 from totemd.admin.errors import CommandError
 from totemd.admin.files.sources import Item, open_seekable
 from totemd.admin.files.uploading import KINDS
@@ -149,7 +150,7 @@ def open_backup(path: Path) -> Iterator[Backup]:
         file.seek(first.end())
         try:
             manifest = _read_manifest(file, end)
-            items = list(_read_items(file, end, manifest.limits.entries))
+            items = list(_read_items(file, end, ENTRIES_MAX))
         except (OperatorError, UnicodeError) as error:
             raise CommandError(f"{path} is malformed: {printable(str(error))}; use another backup") from None
         yield Backup(manifest, items, checksum)

@@ -15,11 +15,12 @@ from typing import Final
 
 from totemd.admin import replica_setup
 from totemd.admin.addresses import own_addresses
+from totemd.admin.disasters import capacity
 from totemd.admin.disasters.backup_file import Backup, Manifest, SavedNode
 from totemd.admin.disasters.old_hosts import probe
 from totemd.admin.disasters.saved_payloads import restore_records
 from totemd.admin.errors import CommandError
-from totemd.admin.files.checks import Usage, check_items
+from totemd.admin.files.checks import check_items
 from totemd.admin.files.sources import Item
 from totemd.admin.files.tree_upload import path_of, without_runtime_state
 from totemd.admin.files.uploading import TIMEOUT_S, Uploader
@@ -37,11 +38,10 @@ from totemd.daemon.managed.path_allowlist import LOG_DIRECTORY, is_below_log_dir
 from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError, printable
 from totemd.files.core.entry import DIRECTORY, FILE
-from totemd.files.core.tree import Limits
+from totemd.files.core.state import LIMITS_MAX
 from totemd.firewall.shared import ENABLED, is_activation
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS
-from totemd.ha.core.model.paths import ROOT as SERVICES
 from totemd.ha.storage.drbd.core import resources_of
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.host.addresses import machine_addresses
@@ -98,7 +98,7 @@ class Restore:
         items = [(path_of("/", one.names), one) for one in renumbered(without_runtime_state(backup.items, "/"), ids)]
         self.had_firewall = any(path == ENABLED for path, _ in items)
         self.items = [one for path, one in items if not is_activation(path) or (with_firewall and path == ENABLED)]
-        _check_tree(self.items, self._limits())
+        _check_tree(self.items)
         self.warnings = self._plan_for(_ANY_HOST, "restored", ["127.0.0.1"], 0).warnings
         """The settings that have no effect on this host."""
 
@@ -119,12 +119,6 @@ class Restore:
         mark = read_file(self._marker, STATE_FILE_BYTES_MAX)
         identity = load_identity(self._node_files.state_dir) if mark else None
         return identity if identity and mark == self._mark(identity) else None
-
-    def _limits(self) -> Limits:
-        """Return limits that the files fit in. A limit may have been lowered below a file that existed."""
-        saved, usage = self._backup.manifest.limits, Usage.of(self.items)
-        largest = min(max((item.size for item in self.items), default=0), Limits().file_bytes)
-        return Limits(max(saved.file_bytes, largest), max(saved.total_bytes, usage.size), saved.entries)
 
     def plan(
         self,
@@ -226,24 +220,26 @@ class Restore:
         files_socket: str | None = None,
     ) -> NodeId:
         """Write the shared files into the running new cluster, complete the restore, and return the node's id."""
-        manifest, limits = self._backup.manifest, self._limits()
+        manifest = self._backup.manifest
         nodeid = self._wait_until_writable(socket, files, timeout_s)
         # The store began above the old tokens, but the old cluster may have run on since an interrupted restore.
         files.continue_above(max(manifest.files_version, tokens_above), manifest.time_ns)
-        files.set_limits(file_bytes=limits.file_bytes, total_bytes=limits.total_bytes, entries=limits.entries)
-        _bar_drbd_disks(self.items, files_socket)
+        # The saved limits may be below what was in use, and the new cluster has records of its own.
+        capacity.set_limits(files, LIMITS_MAX)
         uploader = Uploader(files, self._progress)
-        restore_records(self._backup.items, files)
         present = {entry.path: entry for entry in (files.stat("/"), *files.list("/", whole=True))}
         wanted = {path_of("/", item.names): item for item in self.items}
-        services = {path: item for path, item in wanted.items() if f"{path}/".startswith(f"{SERVICES}/")}
         # The services start as soon as they are defined, and may need the other files.
-        uploader.write({path: item for path, item in wanted.items() if path not in services}, present)
+        for stage in capacity.in_stages(wanted):
+            uploader.write(stage, present)
+        _bar_drbd_disks(self.items, files_socket)
+        restore_records(self._backup.items, files)
+        services = {path: item for path, item in wanted.items() if capacity.is_of_services(path)}
+        present = {entry.path: entry for entry in files.list("/", whole=True)}
         # The policy precedes the definitions, or a service could start on a drained node or in maintenance.
         uploader.write(dict(sorted(services.items(), key=lambda pair: len(pair[1].names))), present)
         uploader.commit([uploader.metadata("/", wanted["/"], is_new=False)])
-        if limits != manifest.limits:
-            files.set_limits(file_bytes=manifest.limits.file_bytes, total_bytes=manifest.limits.total_bytes)
+        capacity.set_limits(files, manifest.limits)
         files.barrier(timeout_s=TIMEOUT_S)
         remove(self._marker)
         return nodeid
@@ -292,8 +288,8 @@ def _unused_id(manifest: Manifest) -> NodeId:
     return next(nodeid for nodeid in count(1) if nodeid not in taken and str(nodeid) not in names)
 
 
-def _check_tree(items: Sequence[Item], limits: Limits) -> None:
-    check_items(items, "/", {"limits": {"file_bytes": limits.file_bytes}})
+def _check_tree(items: Sequence[Item]) -> None:
+    check_items(items, "/", {"limits": {"file_bytes": LIMITS_MAX.file_bytes}})
     directories = {item.names for item in items if item.kind == DIRECTORY}
     if () not in directories or any(item.names[:-1] not in directories for item in items):
         raise CommandError("nothing was changed, because the backup lacks a directory: use another backup")

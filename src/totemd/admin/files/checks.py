@@ -92,8 +92,10 @@ class Usage:
         `status` is the file system's status report, which gives the limits and the space already used.
         """
         limits = status["limits"]
-        has_entries = status["entries"] + self.entries <= limits["entries"]
-        return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])
+        # The cluster's own records can take the usage beyond the limits.
+        free_entries = max(0, limits["entries"] - status["entries"])
+        free_bytes = max(0, limits["total_bytes"] - status["bytes"])
+        return bool(self.entries <= free_entries and self.size <= free_bytes)
 
     def check(self, status: Mapping[str, Any]) -> None:
         """Raise CommandError unless the shared files have room for these additional entries and bytes."""

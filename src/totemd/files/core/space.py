@@ -13,7 +13,8 @@ from totemd.files.core.kept_marks import with_flag
 from totemd.files.core.operation_bytes import checked_operation
 from totemd.files.core.operations import Change, Operation
 from totemd.files.core.quotas import Names
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Rename, Step
+from totemd.files.core.rights import targets_of
+from totemd.files.core.steps import MakeLink, Put, Remove, Rename, Step
 from totemd.files.core.totals import Amount, is_root_only
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import ROOMS
@@ -71,7 +72,7 @@ class SpaceCheck:
         self._rooms_before: dict[Names, Amount] | None = None
         """None if the change cannot end beyond the limits."""
         self._directories_before: dict[Names, Amount] = {}
-        """The usage of the directories with a quota that the steps so far may have filled."""
+        """The earlier usage of the directories with a quota that the steps so far have touched."""
         if self._may_exceed_limits(change):
             self._rooms_before = own_records(tree)
 
@@ -89,24 +90,21 @@ class SpaceCheck:
         """Call this before each step is applied."""
         if not self._quotas:
             return
-        names = self._destination(step)
-        affected = [names[:length] for length in range(1, len(names) + 1)]
-        if isinstance(step, Rename):
-            affected += [directory for directory in self._quotas if directory[: len(names)] == names]
-        for directory in affected:
-            if directory in self._quotas and directory not in self._directories_before:
-                self._directories_before[directory] = _below(self._tree, directory)
+        # Removals count too, or a directory beyond its quota could not replace an entry.
+        for target in targets_of(step):
+            names = self._names(target)
+            affected = [names[:length] for length in range(1, len(names) + 1)]
+            if isinstance(step, (Remove, Rename)):
+                affected += [directory for directory in self._quotas if directory[: len(names)] == names]
+            for directory in affected:
+                if directory in self._quotas and directory not in self._directories_before:
+                    self._directories_before[directory] = _below(self._tree, directory)
 
-    def _destination(self, step: Step) -> Names:
-        if isinstance(step, Put):
-            if isinstance(step.target, int):
-                return self._tree.names_of(self._tree.at(step.target))
-            return split(step.target)
-        if isinstance(step, (MakeDirectory, MakeLink)):
-            return split(step.path)
-        if isinstance(step, Rename):
-            return split(step.to)
-        return ()
+    def _names(self, target: str | int) -> Names:
+        if isinstance(target, str):
+            return split(target)
+        entry = self._tree.get(target)
+        return () if entry is None else self._tree.names_of(entry)
 
     def finish(self) -> None:
         """Raise FileError if the applied steps have taken space that they may not have."""
