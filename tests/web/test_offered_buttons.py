@@ -61,7 +61,7 @@ def test_the_buttons_of_operations(cluster):
             accepted = {request for request, body in offered["admin"].items() if is_accepted(role, request, body)}
             assert offered[role].keys() == accepted, role
     added = {re.findall(r"/(\w+)", request)[-1] for request in offered["oncall"].keys() - offered["operator"].keys()}
-    assert added == {"restart", "move", "drain", "log"}
+    assert added == {"restart", "move", "rebalance", "drain", "log"}
 
 
 @pytest.mark.parametrize("role", API_ROLES)
