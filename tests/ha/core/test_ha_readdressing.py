@@ -5,10 +5,11 @@ from test_ha_decisions import RunnerWorld, running
 
 from totemd.documents import encode
 from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
-from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
 from totemd.ha.core.model.paths import DEFINITIONS, NODES
 from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ownership.rules import Terms
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -50,6 +51,59 @@ def test_a_new_address_waits_while_a_node_cannot_rule_it_out():
     assert (cluster.run(100, 100), owner.state, owner.resources) == ([], State.RUNNING, resources())
     cluster.nodes[2].probed = CLEAR
     assert (cluster.run(), owner.resources) == ([], resources(1))
+
+
+def test_a_new_address_waits_while_another_node_has_it():
+    cluster, owner = running()
+    cluster.nodes[2].is_slow = True
+    change(cluster, 1)
+    cluster.nodes[2].runner.observe(cluster.snapshot, cluster.now, cluster.now)
+    cluster.nodes[2].runner.step(cluster.now)
+    cluster.nodes[2].state = State.STRAY
+    assert (cluster.run(100, 100), owner.state, owner.resources) == ([], State.RUNNING, resources())
+    cluster.nodes[2].state = State.STOPPED
+    assert (cluster.run(), owner.resources) == ([], resources(1))
+
+
+def give_address_to_s1(cluster):
+    other = replace(cluster.snapshot.definitions["s1"], resources=resources(1, unit="s1.service"), revision=9)
+    cluster.put(f"{DEFINITIONS}/s1", encode(other))
+
+
+def beside_s1():
+    """Return a cluster in which web runs on node 1, and s1 on node 2."""
+    cluster, _ = running(terms=Terms(grace_s=200))
+    cluster.put(f"{DEFINITIONS}/s1", encode(Definition(resources(unit="s1.service"), prefer=(2,), revision=1)))
+    assert cluster.run() == [2]
+    return cluster
+
+
+def test_a_removed_address_is_not_added_elsewhere_before_a_lost_owner_must_have_stopped():
+    cluster = beside_s1()
+    change(cluster, 1)
+    cluster.run()
+    cluster.nodes[1].has_runner = False
+    change(cluster)
+    give_address_to_s1(cluster)
+    taker = cluster.nodes[2].workloads["s1"]
+    cluster.run(199, 100)
+    assert (taker.state, taker.resources.addresses) == (State.RUNNING, ())
+    cluster.run(30, 30)
+    assert taker.resources.addresses == resources(1).addresses
+
+
+def test_an_address_that_the_record_does_not_show_is_not_added():
+    """Once the definition is as before, nothing else would make the address's next service wait."""
+    cluster = beside_s1()
+    giver, taker = cluster.nodes[1], cluster.nodes[2].workloads["s1"]
+    giver.write = lambda *_: None
+    change(cluster, 1)
+    cluster.run()
+    giver.has_runner = False
+    change(cluster)
+    give_address_to_s1(cluster)
+    cluster.run(100, 100)
+    assert (giver.resources.addresses, taker.resources.addresses) == ((), resources(1).addresses)
 
 
 def test_two_services_gain_addresses_at_once():

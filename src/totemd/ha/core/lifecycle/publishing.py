@@ -7,9 +7,6 @@ from totemd.ha.core.model.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.placing import reasons
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.placing.risks import Risks, returning_units
-from totemd.ha.core.placing.suspension import (
-    setup_of,
-)
 from totemd.ownership.rules import (
     MANUAL,
     OwnerRecord,
@@ -110,7 +107,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         unfenced_disk=risks.unfenced_disk,
         power_fenced=risks.needs_power_off and not context.ownership.may_overlap,
         ran_on=me.nodeid if is_running else last.ran_on,
-        ran_with=setup_of(context.workload) if is_running else last.ran_with,
+        ran_with=readdressing.setup_to_publish(context) if is_running else last.ran_with,
         migration=context.migration,
         is_unproven=state is State.BLOCKED and not blame.is_proven(context),
     )

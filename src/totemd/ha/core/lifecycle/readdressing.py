@@ -3,7 +3,10 @@
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.model.definitions import needs_no_restart
 from totemd.ha.core.placing.predecessors import KEPT_UNITS
+from totemd.ha.core.placing.suspension import setup_of
+from totemd.ownership.rules import Setup
 from totemd.ownership.states import State
+from totemd.record import replace
 
 
 def is_readdressing(context: Context) -> bool:
@@ -18,15 +21,37 @@ def is_readdressing(context: Context) -> bool:
     return needs_no_restart(workload.resources, context.definition.resources, (unit.name for unit in workload.units))
 
 
-def may_readdress(context: Context) -> bool:
+def _adds(context: Context) -> bool:
+    return not context.definition.resources.exclusive <= context.workload.resources.exclusive
+
+
+def _is_free_elsewhere(context: Context) -> bool:
     """Return whether no other node can have an address that this one would add (OWN-12, OWN-33, OWN-41)."""
-    if context.definition.resources.exclusive <= context.workload.resources.exclusive:
-        return True
     return context.is_examined and not (context.placement.sightings.strays or context.has_suspect)
+
+
+def _is_on_record(context: Context) -> bool:
+    """Return whether the record would be unexplained if the definition lost the new addresses again (OWN-41)."""
+    stored = context.own_record
+    hides_them = stored.state == State.RUNNING and stored.ran_with.parts != context.definition.resources.checksum
+    return not hides_them and context.ownership.unrecorded_since is None
+
+
+def may_readdress(context: Context) -> bool:
+    """Return whether the owner may make the change now."""
+    return not _adds(context) or (_is_free_elsewhere(context) and _is_on_record(context))
+
+
+def setup_to_publish(context: Context) -> Setup:
+    """Return what a running service has on this node, with the addresses that it is about to get."""
+    setup = setup_of(context.workload)
+    if is_readdressing(context) and _adds(context) and context.is_examined:
+        return replace(setup, parts=context.definition.resources.checksum)
+    return setup
 
 
 def remark(context: Context) -> str:
     """Say what a running service's new addresses wait for, if anything."""
-    if is_readdressing(context) and not may_readdress(context):
+    if is_readdressing(context) and _adds(context) and not _is_free_elsewhere(context):
         return "its new addresses wait until the other nodes have ruled out that they have them"
     return ""
