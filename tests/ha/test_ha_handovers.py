@@ -10,6 +10,8 @@ from totemd.ha.admin.renaming import Renaming
 from totemd.ha.admin.requests import stop_request
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ownership.rules import MANUAL, Contender, Terms, UnitPayload
+from totemd.record import replace
 
 RENAMED = '[service.www]\nunit = "web"\n'
 SWAPPED = '[service.web]\nunit = "db"\n[service.db]\nunit = "web"\n'
@@ -33,6 +35,14 @@ class Guarded(Cluster):
             assert not (new_users and (before.held(name) or old.started))
         return version
 
+    def wait(self, pending):
+        """Like a runner, keep what outlasts an owner."""
+        for name, definition in self.definitions.items():
+            record = self.documents.get(f"{OWNERS}/{name}")
+            if record and not definition.started:
+                self.documents[f"{OWNERS}/{name}"] = record.followed_by(Contender(), record.terms, "")
+        assert not pending(self.view())
+
     @property
     def started(self):
         return {name: one.resources.units for name, one in self.definitions.items() if one.started}
@@ -50,7 +60,7 @@ def interrupt(cluster, text, error=None, *, has_stopped=True, **options):
     def wait(pending):
         assert pending(cluster.view())
         if has_stopped:
-            Cluster.wait(cluster, pending)
+            Guarded.wait(cluster, pending)
         raise error or KeyboardInterrupt
 
     cluster.wait = wait
@@ -115,13 +125,112 @@ def test_a_giver_that_someone_starts_again_keeps_its_part(cluster):
     assert cluster.started.keys() == {"web", "db"}
 
 
+def stop_web(cluster):
+    cluster.write(lambda view: stop_request(view, "web"))
+    cluster.wait(lambda _: "")
+
+
+def rename_web(cluster):
+    proposal = FileProposal(Renaming(cluster.view(), "web", "www").file(), renamed="web")
+    submit_file(cluster, proposal, cluster._ask, lambda _: None, cluster.wait)
+
+
+def edit_record(cluster, name, **fields):
+    path = f"{OWNERS}/{name}"
+    cluster.documents[path] = replace(cluster.documents[path], **fields)
+
+
+@pytest.mark.parametrize("version", ["0.5.0", "0.6.0"])
+def test_a_file_starts_a_new_service_that_has_the_parts_of_a_stopped_one(cluster, version):
+    """The manual of release 0.5.0 renames a service this way."""
+    cluster.version = version
+    stop_web(cluster)
+    assert cluster.apply(RENAMED + DB, prune=True) == {"www": "start", "web": "none"}
+    assert cluster.started.keys() == {"www", "db"}
+
+
 @pytest.mark.parametrize("during_handover", [False, True])
-def test_a_stopped_service_stays_stopped_under_its_new_name(cluster, during_handover):
+def test_the_command_rename_keeps_a_stopped_service_stopped(cluster, during_handover):
     if during_handover:
         interrupt(cluster, RENAMED + DB)
-    cluster.write(lambda view: stop_request(view, "web"))
-    cluster.apply(RENAMED + DB, prune=True)
+    stop_web(cluster)
+    rename_web(cluster)
     assert (cluster.definitions.keys(), cluster.started.keys()) == ({"www", "db"}, {"db"})
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"state": "blocked"}, {"owner": Contender("gone", 1), "terms": Terms(mode=MANUAL)}],
+    ids=["blocked", "lost"],
+)
+@pytest.mark.parametrize("during_stop", [False, True])
+def test_a_giver_that_may_still_run_keeps_its_part(cluster, fields, during_stop):
+    def wait(_pending):
+        edit_record(cluster, "web", **fields)
+
+    if during_stop:
+        cluster.wait = wait
+    else:
+        wait(None)
+    with pytest.raises(Refused):
+        cluster.apply(RENAMED + DB, prune=True, force=True)
+    assert (cluster.definitions.keys(), len(cluster.transactions)) == ({"web", "db"}, during_stop)
+
+
+def test_the_wait_lasts_while_an_absent_owner_has_the_giver(cluster):
+    edit_record(cluster, "web", owner=Contender("gone", 1))
+    interrupt(cluster, RENAMED + DB, has_stopped=False)
+    assert cluster.definitions.keys() == {"web", "db"}
+
+
+def test_a_running_giver_is_refused_beside_an_older_node(cluster):
+    cluster.version = "0.5.0"
+    cluster.refuses(RENAMED + DB, "service stop web", prune=True, force=True)
+
+
+PAYLOADS = (UnitPayload("web.service", "docker:a", is_confirmed=True), UnitPayload("web.service", "docker:b"))
+
+
+def pin_web(cluster):
+    other = UnitPayload("other.service", "docker:c")
+    edit_record(cluster, "web", pinned_to=1, pinned_by=("web.service", other.unit), payloads=(*PAYLOADS, other))
+
+
+def test_a_new_service_inherits_the_pin_and_the_payloads_of_its_units(cluster):
+    pin_web(cluster)
+    rename_web(cluster)
+    first = cluster.documents[f"{OWNERS}/www"]
+    assert (first.owner.instance, first.pinned_by, first.payloads) == ("", ("web.service",), PAYLOADS)
+    assert cluster.view().placement("www").eligibility.candidates == [1]
+
+
+@pytest.mark.parametrize("cause", ["the taker has a record", "older node"])
+def test_a_pin_that_cannot_pass_on_needs_an_acknowledgement(cluster, cause):
+    pin_web(cluster)
+    text = f'{DB}[service.www]\nunit = "web"\n'
+    if cause == "older node":
+        stop_web(cluster)
+        cluster.version = "0.5.0"
+    else:
+        text = SWAPPED
+    cluster.refuses(text, "unguarded:web.service", prune=True, force=True)
+    cluster.apply(f'{text}acknowledge = "unguarded:web.service"', prune=True)
+    assert ("web.service",) in cluster.started.values()
+
+
+def test_a_pinned_service_may_give_an_address_away(cluster):
+    pin_web(cluster)
+    cluster.apply(CASES["address"][0])
+    assert cluster.started.keys() == {"web", "db"}
+
+
+@pytest.mark.parametrize(("text", "taker"), [(RENAMED + DB, "www"), (SWAPPED, "db")])
+@pytest.mark.parametrize("number", [1, 7])
+def test_memory_that_was_saved_for_the_giver_predates_the_start_of_the_taker(cluster, text, taker, number):
+    cluster.define("web", on=1, request=number)
+    cluster.apply(text, prune=True)
+    new = cluster.definitions[taker]
+    assert number < new.started_since == new.request
 
 
 def test_what_ran_for_the_giver_is_not_adopted(cluster):

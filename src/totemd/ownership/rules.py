@@ -218,10 +218,13 @@ class OwnerRecord:
         )
 
     def for_backup(self) -> "OwnerRecord | None":
+        return self.bequeathed("restored from a backup")
+
+    def bequeathed(self, reason: str) -> "OwnerRecord | None":
         """Return a released record with only the pin and the payloads, or None if there are none (OWN-42)."""
         if not (self.pinned_by or self.payloads):
             return None
-        released = OwnerRecord(Contender("", self.owner.nodeid), self.terms, reason="restored from a backup")
+        released = OwnerRecord(Contender("", self.owner.nodeid), self.terms, reason=reason)
         return replace(released, pinned_to=self.pinned_to, pinned_by=self.pinned_by, payloads=self.payloads)
 
     def has_ended(self, ended: Mapping[str, int]) -> bool:

@@ -7,6 +7,7 @@ from typing import TypeAlias
 from totemd.client.errors import Refused
 from totemd.ha.admin import storage
 from totemd.ha.admin.access import Writes, check_writable, fits_one_transaction
+from totemd.ha.admin.bequests import Bequest
 from totemd.ha.admin.defining import definition_writes
 from totemd.ha.admin.differences import ServiceAction, ServiceDifference, ServiceEffect, SettingDifference, digest
 from totemd.ha.admin.handovers import HANDOVERS, Handover, find_handovers, is_wanted, present_units
@@ -16,7 +17,7 @@ from totemd.ha.admin.requests import changeable, deletions, is_at_rest, removal,
 from totemd.ha.admin.settings import applied, keeps_running, needs_inquiry, payloads_beyond, validate, validate_change
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
-from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import EXCERPT_LINE, written_settings
@@ -42,7 +43,7 @@ class FileProposal:
     digest: str | None = None
     """That of the only plan which may be carried out."""
     renamed: str = ""
-    """The one service to remove without `prune`."""
+    """The one service to remove without `prune`. The file's new service starts only if this one is to run."""
 
     def refusal(self, code: str, errors: list[tuple[str, str]]) -> Refused:
         """Return one error for pairs of a service of the file and a complaint."""
@@ -78,7 +79,8 @@ class FilePlan:
         self.writes = dict(self._pruning())
         self._future = self._future_view()
         self._resumed = self._resumed_view()
-        self._given_units = {unit for name in self.givers for unit in present_units(view, name)}
+        self._given_units = {unit: name for name in self.givers for unit in present_units(view, name)}
+        """The givers' present units, each with its service."""
         for name in self._services:
             with self._collecting(name):
                 self._check_references(name)
@@ -125,10 +127,9 @@ class FilePlan:
     def _is_to_run(self, name: str) -> bool:
         if name in self._stored:
             return is_wanted(self._stored[name])
-        taken = self._handovers[name]
-        units = self.changed[name].resources.units
-        is_renamed = any(one.giver in self.pruned and (one.part in units or not units) for one in taken)
-        return not is_renamed or any(is_wanted(self._stored[one.giver]) for one in taken)
+        # A file starts each new service, even with the parts of a stopped one. Only `service rename` keeps the stop.
+        former = self._stored.get(self._proposal.renamed)
+        return former is None or is_wanted(former)
 
     def _stops_afterwards(self, name: str) -> bool:
         return name in self._stored and name not in self.givers and not is_at_rest(self.view, name)
@@ -264,13 +265,33 @@ class FilePlan:
             refusals = preview.refusals or self._objections_to_stop(name, ordered)
             self.previews[name] = replace(preview, refusals=refusals)
         target = view.placement(name).target if old else 0
-        return definition_writes(view, name, new, self.previews.get(name), target)
+        return self._with_bequest(name, definition_writes(view, name, new, self.previews.get(name), target))
+
+    def _with_bequest(self, name: str, writes: Writes) -> Writes:
+        """Add what the givers of the service's units know about them. Raise Refused if a pin would be lost."""
+        path = f"{DEFINITIONS}/{name}"
+        new = writes[path]
+        assert isinstance(new, Definition)
+        units = set(new.resources.units)
+        units.update(unit.name for answer in self._answers.get(name, {}).values() for unit in answer.units)
+        givers = {self._given_units[unit] for unit in self._given_units.keys() & units} - {name}
+        if not givers:
+            return writes
+        bequest = Bequest(self.view, name, givers, units)
+        writes = {**writes, path: bequest.numbered(new)}
+        # A store of release 0.5.0 refuses such a record, and an adoption needs a reservation in its place.
+        may_create = not self.view.version.refusal(HANDOVERS) and f"{OWNERS}/{name}" not in writes
+        if may_create and (first := bequest.first_record(new)):
+            return {**writes, f"{OWNERS}/{name}": first}
+        if text := bequest.why_pin_is_needed(new):
+            raise Refused("invalid", text)
+        return writes
 
     def _answers_after_stops(self, name: str) -> dict[NodeId, Assessment]:
         """What the nodes have found running for a giver is not there to be adopted."""
         answers = dict(self._answers.get(name, {}))
         for nodeid, answer in answers.items():
-            if self._given_units.intersection(answer.active):
+            if self._given_units.keys() & answer.active:
                 answers[nodeid] = replace(answer, running=False)
         return answers
 

@@ -89,7 +89,7 @@ def _for_client(
         case Put() | Remove() if is_live and _is_service_operation(earlier):
             is_allowed = _is_due(tree, step, names, is_token=is_token)
         case Put() if names[:-1] == split(OWNERS) and is_unused and not is_token:
-            is_allowed = _is_restored_record(step)
+            is_allowed = _is_bequest(step)
         case Put() | MakeLink():
             is_allowed = not is_live
         case MakeDirectory(_, _, rights):
@@ -159,17 +159,17 @@ def _is_due(tree: Tree, step: Put | Remove, names: Names, *, is_token: bool) -> 
     if new is None or new.previous != step.if_version or step.lock or _exposes(step.rights.owner, step.rights.mode):
         return False
     if held is None:
-        return new.owner.instance == RESERVED
+        return new.owner.instance == RESERVED or _is_bequest(step)
     # A takeover, for which root on a node vouches that the owner is off.
     return not is_token and new.owner == replace(held.owner, instance="")
 
 
-def _is_restored_record(step: Put) -> bool:
-    """Return whether `step` creates a record that only `cluster restore` writes. It lets nobody run the service."""
+def _is_bequest(step: Put) -> bool:
+    """Return whether `step` creates a record as a restore or a handover does. It lets nobody run the service."""
     new = _record(step.data)
     if new is None or step.if_version != 0 or step.lock or _exposes(step.rights.owner, step.rights.mode):
         return False
-    return new == new.for_backup()
+    return new == new.bequeathed(new.reason)
 
 
 def _record(data: bytes) -> OwnerRecord | None:
