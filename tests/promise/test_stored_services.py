@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from runners import Site, released_site
@@ -120,6 +121,18 @@ def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(site: Site, re
     site.ask(released, "service add web --unit nginx --allow ling,tope --prefer ling --grace 5")
     site.kill_runner(1)
     wait_for("the takeover", lambda: site.starts("web") == ["ling", "tope"], 60)
+
+
+@from_the_previous_release
+def test_a_rename_by_stop_and_apply_starts_the_service_during_a_rolling_upgrade(site: Site, tmp_path: Path) -> None:
+    site.restart(0, PRESENT)
+    site.ask(PRESENT, "service add web --unit nginx --prefer ling --grace 60")
+    path = tmp_path / "services.toml"
+    path.write_text('[service.www]\nunit = "nginx"\nprefer = "tope"\ngrace = 60\n')
+    (refusal,) = site.run(PRESENT, f"service apply {path} --prune")
+    assert refusal.status == 1
+    site.ask(PRESENT, "service stop web", f"service apply {path} --prune")
+    assert (site.starts("web"), site.starts("www")) == (["ling"], ["tope"])
 
 
 @from_the_previous_release
