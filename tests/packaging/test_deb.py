@@ -251,6 +251,7 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
         *("/usr/share/bash-completion/completions/totemctl", "/usr/share/zsh/vendor-completions/_totemctl"),
         *(f"/usr/lib/systemd/system/{unit}" for unit in UNITS),
         "/usr/lib/systemd/system/drbd@.service.d/10-totemd.conf",
+        "/usr/lib/systemd/system/totemd-tidy@.service",
     } <= set(listed)
     # No files in directories that belong to the administrator or to another package.
     assert {path.split("/")[1] for path in listed} <= {"", "usr", "etc"}
