@@ -35,7 +35,8 @@ READ_ONLY = """
     cluster config get, cluster mcast-addr, doctor, service list, service status, files status, files ls,
     files get, files watch, files wait, files old, files outcome, files verify, files log, files locks, web token,
     web status, files cat, alerts, alerts list, alerts follow, witness status, decode, demo, simulate,
-    service diff
+    service diff,
+    service history
 """
 
 

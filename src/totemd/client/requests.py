@@ -556,7 +556,7 @@ def history_note(
     """Add an event to the cluster history. This request is meant for totemd's own programs, such as totemd-files.
 
     The daemon prefixes `text` with "node N", where N is this node's id. `service` needs the feature "note_service",
-    and `details` the feature "note_details".
+    and `details` a daemon of release 0.6.
     """
     about = {"service": service} if service else {}
     if details:

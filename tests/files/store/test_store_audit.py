@@ -15,6 +15,7 @@ from totemd.files.store.audit import (
     Author,
     Edit,
 )
+from totemd.releases import CURRENT, Release
 
 
 def events_for(tmp_path, writes):
@@ -64,12 +65,12 @@ def test_one_doubtful_change_makes_its_summary_doubtful(tmp_path):
     assert texts[-1].startswith("may have committed 2 changes")
 
 
-def notes_for(tmp_path, author, kind, names, features):
+def notes_for(tmp_path, author, kind, names, release):
     """Record one change for each list of services, and return the arguments of the requests to the daemon."""
     sent = []
 
     async def note(request):
-        if made := request(features):
+        if made := request(release):
             sent.append(made.arguments)
 
     async def run():
@@ -88,7 +89,7 @@ def notes_for(tmp_path, author, kind, names, features):
 
 def test_a_summary_accounts_for_all_services_in_little_room(tmp_path):
     names = [[f"service-{number}"] for number in range(900)]
-    sent = notes_for(tmp_path, Author(user="root"), "user_change", names, ["note_details"])
+    sent = notes_for(tmp_path, Author(user="root"), "user_change", names, CURRENT)
     assert len(sent) == ADMINISTRATIVE_BURST_EVENTS + 1
     assert len(sent[-1]["details"]) < 2500
     last = json.loads(sent[-1]["details"])
@@ -98,6 +99,6 @@ def test_a_summary_accounts_for_all_services_in_little_room(tmp_path):
 
 
 def test_a_daemon_of_the_previous_release_gets_only_what_it_knows(tmp_path):
-    assert notes_for(tmp_path, Author(user="root"), "user_change", [["web"]], ["note_service"]) == []
-    (sent,) = notes_for(tmp_path, Author("ci"), "token_action", [["web"]], ["note_service"])
+    assert notes_for(tmp_path, Author(user="root"), "user_change", [["web"]], Release(0, 5)) == []
+    (sent,) = notes_for(tmp_path, Author("ci"), "token_action", [["web"]], Release(0, 5))
     assert (sent["kind"], sent.keys()) == ("token_write", {"kind", "text"})

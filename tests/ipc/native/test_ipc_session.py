@@ -45,7 +45,6 @@ def test_hello_identifies_the_daemon() -> None:
                     "replicas_report",
                     "token_announce",
                     "note_service",
-                    "note_details",
                 ],
             }
         }

@@ -77,9 +77,11 @@ Each service has these keys:
                                     max_age_s}}]"""
 
 _HISTORY_HELP: Final = """\
-With --json, the output is {events}, as from `totemctl history`. The details of a change have these keys:
+With --json, the output is {events}, as from `totemctl history`.
+The details of a change have these keys:
   user, login, token  who has made it, as far as that is known
-  changes             [{action, service, nodeid, path, settings: [{key, old, new}]}]
+  changes             [{action, service, nodeid, path,
+                        settings: [{key, old, new}]}]
                       action: add, change, remove, invalid, chmod, start, stop,
                       restart, move, cancel-move, takeover, drain, undrain,
                       maintenance-on or maintenance-off

@@ -5,7 +5,7 @@ An event costs every node more disk writes than the change itself, so the change
 
 import json
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -17,6 +17,7 @@ from totemd.client.requests import Request
 from totemd.errors import printable
 from totemd.files.core.errors import FileError
 from totemd.record import record
+from totemd.releases import Release, release_of
 from totemd.services.history.event import EventKind
 
 BURST_EVENTS: Final = 10
@@ -30,9 +31,10 @@ LISTED_MAX: Final = 50
 EDITS_BYTES_MAX: Final = 1500
 NAMES_BYTES_MAX: Final = 500
 STOP_S: Final = 1.0
+DETAILS_SINCE: Final = Release(0, 6)
 
-Note: TypeAlias = Callable[[Collection[str]], Request[None] | None]
-"""Returns the request that records an event with a daemon of these features; None if that daemon cannot."""
+Note: TypeAlias = Callable[[Release], Request[None] | None]
+"""Returns the request that records an event with a daemon of this release; None if that daemon cannot."""
 
 
 @record
@@ -115,8 +117,8 @@ class _Summary:
         }
         return details | {"changes": changes} | {key: value for key, value in optional.items() if value}
 
-    def note(self, features: Collection[str]) -> Request[None] | None:
-        if "note_details" in features:
+    def note(self, daemon: Release) -> Request[None] | None:
+        if daemon >= DETAILS_SINCE:
             return requests.history_note(self._kind, self.text(), details=self.details())
         # A daemon of release 0.5.0 has no kind of event for a user's change.
         return requests.history_note(EventKind.TOKEN_WRITE, self.text()) if self._author.token else None
@@ -201,5 +203,5 @@ class Audit:
         # The store's own connection is closing too.
         with suppress(TotemdClientError), blocking.connect(self._daemon_socket, timeout_s=STOP_S) as daemon:
             for summary in self._summaries.values():
-                if request := summary.note(daemon.welcome.features):
+                if request := summary.note(release_of(daemon.welcome.version)):
                     daemon.call(request)

@@ -161,8 +161,10 @@ class Handler:
         """Describe an operation that is about to be submitted; None if it is not recorded."""
         if self._token is not None:
             return self._token_record(operation, Author(token=self._token.name))
+        if not isinstance(operation, Change):
+            return None
         hello = self._hello
-        if not isinstance(operation, Change) or (self._caller.is_root and hello.role == RUNNER_ROLE):
+        if self._caller.is_root and hello.role == RUNNER_ROLE:
             return None
         is_mount = self._caller.is_root and hello.role == MOUNT_ROLE
         edits = self._edits(operation, with_files=is_mount or hello.client == COMMAND_CLIENT)

@@ -64,6 +64,7 @@ from totemd.host.shortage.memory import memory_bytes
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
 from totemd.measures import ConnectionUsage, LockUser, SlowOperations
 from totemd.record import replace
+from totemd.releases import release_of
 from totemd.wire.epochs import REQUESTED_MAX
 from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
@@ -302,13 +303,13 @@ class FileStore:
 
     async def note_in_history(self, kind: str, text: str) -> None:
         """Add an event to this node's history of cluster events. Raise FileError if the daemon is unreachable."""
-        await self._send_note(lambda features: requests.history_note(kind, text))
+        await self._send_note(lambda _: requests.history_note(kind, text))
 
     async def _send_note(self, note: Note) -> None:
         if self._daemon is None:
             raise FileError("no_quorum", REASONS["apart"])
         try:
-            if request := note(self._daemon.welcome.features):
+            if request := note(release_of(self._daemon.welcome.version)):
                 await self._daemon.ask(request)
         except TotemdClientError as error:
             raise FileError("no_quorum", f"cannot record the event in the cluster history: {error}") from None
