@@ -12,6 +12,7 @@ from totemd.client.files import DEFAULT_SOCKET
 from totemd.documents import encode
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.placing.eligibility import CANNOT_REPORT
 from totemd_lab.booted import NAMES, BootedCluster
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -113,3 +114,24 @@ def test_a_user_who_fills_the_files_prevents_no_failover():
             cluster.shell(SURVIVORS[1], "totemctl service add last --unit app@last.service", timeout_s=120)
             wait_for(COUNT + 1, SURVIVORS, "the new service runs")
             hog.expect_full()
+
+
+def test_a_runner_whose_report_is_refused_says_so_in_its_journal_and_in_health():
+    refused, other = SURVIVORS
+    with BootedCluster(NAMES, {"app@.service": APP}) as cluster:
+
+        def is_in_journal():
+            return "cannot write this node's report" in cluster.shell(refused, "journalctl -u totemd-services")
+
+        def is_in_health():
+            return CANNOT_REPORT in cluster.shell(other, "totemctl health --json || true")
+
+        cluster.create_cluster(NAMES, failure_timeout_s=5)
+        cluster.shell(LOST, f"totemctl service add first --unit app@first.service --prefer {LOST}")
+        assert not is_in_journal()
+        cluster.shell(LOST, "totemctl files limits --file 10")
+        cluster.shell(refused, "systemctl restart totemd-services", timeout_s=120)
+        cluster.wait("the journal says so", is_in_journal, 30)
+        cluster.wait("health says so", is_in_health, 30)
+        cluster.shell(LOST, "totemctl files limits --file 1M")
+        cluster.wait("the report is written", lambda: not is_in_health(), 30)
