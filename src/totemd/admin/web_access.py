@@ -178,7 +178,9 @@ def enable_remote_access(
     except InvalidDocument as error:
         raise CommandError(str(error), "usage") from None
     pem = certificate.public_bytes(PEM)
-    changed = _write(session, files, {KEY: authority.encode(), AUTHORITY: pem, SETTINGS: encode(settings)})
+    # Equal settings are no change, although release 0.5 has encoded them differently.
+    document = trusted[SETTINGS] if settings == before else encode(settings)
+    changed = _write(session, files, {KEY: authority.encode(), AUTHORITY: pem, SETTINGS: document})
 
     session.progress("waiting for the nodes to serve the web UI")
     found = wait_for_access(nodes, settings.port, pem, timeout_s, "ready")
