@@ -310,3 +310,27 @@ async def test_the_wait_for_a_unit_begins_and_ends_without_other_news(crowd, aut
     giver.started_units = ()
     await trio.sleep(2 * inventory_module.AUDIT_S)
     assert taker.rescoped.call_args.args[0].awaited == {}
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_renamed_service_has_no_conflict_with_one_that_is_removed_during_the_scan(host, is_removed):
+    await subscribe(host)
+    describe = host.inventory.systemd.describe
+    is_scanning, may_answer = trio.Event(), trio.Event()
+
+    async def slow_describe(name, guards):
+        is_scanning.set()
+        await may_answer.wait()
+        return await describe(name, guards)
+
+    host.inventory.systemd.describe = slow_describe
+    renamed = Mock(resources=Resources((UNIT,)), revision=2, started_units=())
+    host.inventory.subscribe("www", renamed)
+    with trio.fail_after(30):
+        await is_scanning.wait()
+        if is_removed:
+            host.inventory.unsubscribe("web")
+        may_answer.set()
+        while not host.inventory.is_settled:
+            await trio.sleep(0.005)
+    assert {bool(call.args[0].conflicts) for call in renamed.rescoped.call_args_list} == {not is_removed}

@@ -424,7 +424,9 @@ class Inventory:
                 )
         self._awaited.clear()
         for name, scope in scopes.items():
-            if self._subscribers.get(name) is subscribers[name]:
+            # After a rename, the other service may be gone by now. A false first report would decide the placement.
+            awaits_next_scan = scope.conflicts and name not in self._scopes and confirmed is not self._confirmed
+            if self._subscribers.get(name) is subscribers[name] and not awaits_next_scan:
                 self._scopes[name] = confirmed[name] = scope
                 subscribers[name].rescoped(scope)
             await self._pacer.pause_if_busy()
