@@ -14,10 +14,11 @@ import trio
 from anyio.from_thread import start_blocking_portal
 
 from totemd.cli import ctl
+from totemd.client import blocking, open_files
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.files.trust import root_only
-from totemd.ha.admin import judgement
+from totemd.ha.admin import Admin, judgement
 from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.inquiries import Assessment, LogAnswer
 from totemd.ha.core.model.observation import (
@@ -251,7 +252,7 @@ class FakeHost:
         workload = self.workloads.get(inquiry.name)
         stored = workload.definition if workload else None
         environment = {} if workload and workload.state is State.RUNNING else None
-        try_checks = partial(trio.run, trials.with_trials, found, inquiry, stored, environment)
+        try_checks = partial(trio.run, trials.with_trials, found, inquiry, self.node.nodeid, stored, environment)
         return await anyio.to_thread.run_sync(try_checks)
 
     def write(self, path, data, *rest):
@@ -293,6 +294,10 @@ class Site:
 
     def changes(self, line):
         return json.loads(self.ctl(f"{line} --json --timeout 30").out)["changed"]
+
+    def view(self):
+        with blocking.connect(self.tope.node.socket) as daemon, open_files(self.tope.store.socket) as files:
+            return Admin(daemon, files).view()
 
     def services(self):
         return {one["name"]: one for one in json.loads(self.ctl("service list --json").out)["services"]}

@@ -156,6 +156,9 @@ def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: f
     names = node_names(before)
 
     def previewed(plan: FilePlan) -> None:
+        nonlocal before
+        # What has happened during the inquiry is not the file's doing.
+        before = plan.view
         show(tuple(plan.differences(names)), plan.previews)
         for source in file.empty_files:
             session.warn(f"{source} defines no service")

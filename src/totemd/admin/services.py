@@ -213,6 +213,9 @@ def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[
     before = admin.view()
 
     def previewed(preview: Preview) -> None:
+        nonlocal before
+        # What has happened during the inquiry is not the change's doing.
+        before = admin.view()
         show(preview)
         review_preview(session, before, name, preview, settings.get("shared") or (), forced=proposal.force)
 

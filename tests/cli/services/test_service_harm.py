@@ -8,7 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from totemd.client import api_tokens, blocking, requests
+from totemd.client.errors import Refused
 from totemd.documents import decode, encode
+from totemd.ha.admin import defining, inquiry
+from totemd.ha.admin.judgement import DOWN_S, Watch, way_back
+from totemd.ha.core.model.definitions import FOLLOWS_COMMAND
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
 from totemd.ha.settings import BLANK, with_values
 from totemd.ownership.states import State
@@ -86,7 +90,8 @@ def test_a_runner_that_cannot_try_a_command_is_named(site):
 
 def test_a_token_cannot_claim_to_be_root(site, tmp_path):
     everywhere(site, "tries")
-    definition = with_values(BLANK, {"units": ("a.service",), "check_command": f"touch {tmp_path}/ran"})
+    settings = {"units": ("a.service",), "follow": FOLLOWS_COMMAND, "check_command": f"touch {tmp_path}/ran"}
+    definition = with_values(BLANK, settings)
     question = requests.ask(ASSESS, encode(Inquiry("web", definition, (), True, True)), None, 30)
     with blocking.connect(site.hake.node.socket) as client:
         client.call(api_tokens.authenticate(client.call(api_tokens.token_create("trial", "admin"))))
@@ -139,6 +144,93 @@ def test_an_unchanged_follower_counts(site, tmp_path):
     cure(site)
     follow_advice(site, error, tmp_path)
     assert list(site.services()) == ["vip"]
+
+
+@pytest.mark.parametrize("line", ["service add web --unit nginx", "service apply {0}/web.toml"])
+def test_a_failure_during_the_inquiry_is_not_the_doing_of_the_change(site, tmp_path, monkeypatch, line):
+    (tmp_path / "web.toml").write_text('[service.web]\nunit = "nginx"')
+    site.ctl(f"{VIP} --follow tcp://localhost:1")
+
+    def slow(*arguments):
+        everywhere(site, "replica")
+        retry_until("the failure", lambda: not site.active("vip"))
+        time.sleep(0.5)
+        return assessed(*arguments)
+
+    assessed = inquiry.assessed
+    monkeypatch.setattr(inquiry, "assessed", slow)
+    monkeypatch.setattr(defining, "assessed", slow)
+    site.ctl(line.format(tmp_path))
+
+
+@pytest.mark.parametrize("line", ["service move vip ling", "node drain hake"])
+def test_a_slow_move_that_was_requested_earlier_is_not_awaited_but_its_failure_counts(site, line):
+    site.ctl(f"{VIP} --prefer hake")
+    before = site.view()
+    everywhere(site, "slow")
+    site.ctl(f"{line} --no-wait")
+    retry_until("the move", lambda: site.view().state("vip")[0] is State.STARTING)
+    # The request is stored, and the owner has yet to act on it.
+    watch = Watch(before.with_definitions(site.view().snapshot.definitions), [])
+    assert not watch.pending(site.view(), 0)
+    everywhere(site, "crashes")
+    retry_until("the failure", lambda: site.view().state("vip")[0] is State.FAILED)
+    with pytest.raises(Refused):
+        watch.pending(site.view(), 1)
+
+
+def test_the_way_back_starts_adopted_units_again(site):
+    before = site.view()
+    site.ling.faults.add("active")
+    site.ctl("service add web --unit nginx --no-wait")
+    last = way_back(before, site.view(), ["web"], [], {}).splitlines()[-1]
+    assert "ling" in last
+    assert last.endswith("systemctl start nginx.service")
+
+
+def test_the_way_back_keeps_what_others_have_added_meanwhile(site, tmp_path):
+    site.watches = False
+    apply(site, tmp_path, FILE)
+    before = site.view()
+    apply(site, tmp_path, FILE.replace("db", "base"))
+    site.ctl("service add other --unit nginx")
+    follow_advice(site, way_back(before, site.view(), ["base", "app"], ["db"], {}), tmp_path)
+    assert sorted(site.services()) == ["app", "db", "other", "vip"]
+
+
+def test_a_new_service_may_wait_for_a_stopped_one_or_start_slowly(site):
+    site.ctl("service add db --unit postgresql")
+    site.ctl("service stop db")
+    site.ctl("service add app --unit app --after db")
+    everywhere(site, "slow")
+    with ThreadPoolExecutor() as pool:
+        done = pool.submit(site.ctl, "service add web --unit nginx")
+        time.sleep(DOWN_S + 2)
+        cure(site)
+        done.result()
+
+
+def test_a_dropped_address_is_watched_until_a_check_of_it_would_have_hung(site):
+    site.watches = False
+    site.ctl("service add web --unit nginx --address 192.0.2.10/24 --address 192.0.2.11/24 --check tcp://192.0.2.11:80")
+    watch = Watch(site.view(), ["web"])
+    site.ctl("service set web --address 192.0.2.10/24")
+    view = site.view()
+    assert [bool(watch.pending(view, now)) for now in (0, 11, 12)] == [True, True, False]
+
+
+def test_a_service_that_stays_down_is_a_failure_and_not_a_timeout(site):
+    site.watches = False
+    site.ctl(f"{VIP} --follow tcp://localhost:1")
+    watch = Watch(site.view(), [])
+    everywhere(site, "replica")
+    retry_until("the failure", lambda: site.view().awaits_check("vip"))
+    view = site.view()
+    assert watch.pending(view, 0)
+    assert watch.pending(view, DOWN_S)
+    with pytest.raises(Refused) as raised:
+        watch.pending(view, DOWN_S + 1)
+    assert raised.value.code == "failed"
 
 
 def test_a_harmless_setting_and_no_wait_are_not_watched(site):

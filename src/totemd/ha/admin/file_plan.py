@@ -14,7 +14,15 @@ from totemd.ha.admin.handovers import HANDOVERS, Handover, find_handovers, is_wa
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, deletions, is_at_rest, removal, stop_request
-from totemd.ha.admin.settings import applied, keeps_running, needs_inquiry, payloads_beyond, validate, validate_change
+from totemd.ha.admin.settings import (
+    applied,
+    has_new_followed_check,
+    keeps_running,
+    needs_inquiry,
+    payloads_beyond,
+    validate,
+    validate_change,
+)
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
@@ -399,8 +407,7 @@ class FilePlan:
             return ServiceEffect.STOP if needs_more and fits_nowhere else ServiceEffect.MOVE
         if restarts:
             return ServiceEffect.RESTART
-        has_other_command = new.supervision.check_command != old.supervision.check_command
-        if new.follow and (new.follow != old.follow or has_other_command):
+        if has_new_followed_check(old, new):
             return ServiceEffect.MAY_MOVE
         return ServiceEffect.NONE
 

@@ -1,5 +1,6 @@
 """Judges new definitions by the services before and after them, and says how to go back. No IO."""
 
+import shlex
 from collections.abc import Collection, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final
@@ -67,8 +68,9 @@ class Watch:
         if failed or is_lasting:
             raise Refused("failed", "\n".join(self._harm(view, sorted(failed + down))))
 
-        marks = {name: self._mark(view, name) for name in courses}
-        unsettled = [name for name, course in courses.items() if course is not _Course.UP]
+        awaited = [name for name in courses if name in down or not self._is_moved_by_others(view, name)]
+        marks = {name: self._mark(view, name) for name in awaited}
+        unsettled = [name for name in awaited if courses[name] is not _Course.UP]
         if unsettled or marks != self._marks:
             self._marks = marks
             self._steady_since = now
@@ -89,6 +91,14 @@ class Watch:
             return old is not None and old.request == definition.request and self._before.placement(name).standing.runs
         # A new service may well be defined before what it needs.
         return has_run(self._before, name, definition) or not _lacks_prerequisite(view, name)
+
+    def _is_moved_by_others(self, view: View, name: str) -> bool:
+        """Return whether a drain or an earlier request moves an unchanged service, which may take minutes."""
+        found = self._before.held(name)
+        if name in self._changed or not found:
+            return False
+        has_request = found.request < view.snapshot.definitions[name].request
+        return has_request or found.owner.nodeid in view.snapshot.policy.drained
 
     def _course(self, view: View, name: str) -> _Course:
         placement = view.placement(name)
@@ -207,11 +217,18 @@ def way_back(
     restored = {name: old[name] for name in (*changed, *removed) if name in old}
     is_needed = any(added.intersection(one.after) for name, one in new.items() if name not in added)
     if is_needed or not all(new[name].started for name in added):
-        # Only one transaction can do that.
-        return _applying(export(old, node_names), " --prune")
-    commands = [f"totemctl service remove {name}" for name in dependents_first(after, sorted(added))]
-    if restored:
-        commands.append(_applying(export(restored, node_names, is_excerpt=True), ""))
+        # Only one transaction can do that. What others have changed meanwhile must stay.
+        kept = {name: one for name, one in new.items() if name not in added}
+        commands = [_applying(export(kept | restored, node_names), " --prune")]
+    else:
+        commands = [f"totemctl service remove {name}" for name in dependents_first(after, sorted(added))]
+        if restored:
+            commands.append(_applying(export(restored, node_names, is_excerpt=True), ""))
+    for name in sorted(added):
+        if new[name].adopt and not has_run(before, name, new[name]):
+            # The removal stops the units, which ran before the change.
+            units = shlex.join(new[name].resources.units)
+            commands.append(f"# Then, on {after.label(new[name].adopt)}: systemctl start {units}")
     return "\n".join(commands)
 
 

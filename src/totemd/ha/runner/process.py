@@ -399,10 +399,9 @@ class RunnerProcess:
             objections=units.objections + addresses.objections,
             warnings=units.warnings + addresses.warnings,
         )
-        if definition.allow and self._me.nodeid not in definition.allow:
-            return answer
         environment = workload.environment_for(definition) if workload else None
-        return await trials.with_trials(answer, inquiry, current.definition if current else None, environment)
+        stored = current.definition if current else None
+        return await trials.with_trials(answer, inquiry, self._me.nodeid, stored, environment)
 
     async def _obey(self, order: Order) -> Reply:
         workload = self._workloads.get(order.service)

@@ -1,6 +1,5 @@
 """Tries the checks of a proposed definition once, for an inquiry."""
 
-import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
@@ -10,16 +9,22 @@ import trio
 
 from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervision
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
-from totemd.ha.runner.checks import CommandFailure, NoVerdict, check, run_command
+from totemd.ha.runner.checks import CommandFailure, NoVerdict, check
+from totemd.ha.runner.command_lookup import NOT_EXECUTABLE, NOT_FOUND, SYNTAX_ERROR, look_up
+from totemd.ids import NodeId
 from totemd.record import record, replace
 
 TRIAL_S: Final = 8.0
-"""The longest timeout of a check during an inquiry. A URL and a command in a row must fit into `ASSESS_S`."""
+"""The longest timeout of a check during an inquiry."""
+ANSWER_S: Final = 1.0
+"""The trials end this long before the inquiry would, which would lose all that the node has found."""
 OUTPUT_MAX: Final = 200
 
-_CANNOT_RUN: Final = {126: "a program is not executable", 127: "a program or its interpreter was not found"}
-_MISUSE: Final = 2
-"""The shell's status for a syntax error. Many programs use it for a verdict."""
+_CANNOT_RUN: Final = {
+    SYNTAX_ERROR: "it has a syntax error",
+    NOT_EXECUTABLE: "a program is not executable",
+    NOT_FOUND: "a program or its interpreter was not found",
+}
 
 
 @record
@@ -33,44 +38,47 @@ class Trial:
 
 
 async def with_trials(
-    found: Assessment, inquiry: Inquiry, stored: Definition | None, environment: Mapping[str, str] | None
+    found: Assessment,
+    inquiry: Inquiry,
+    nodeid: NodeId,
+    stored: Definition | None,
+    environment: Mapping[str, str] | None,
 ) -> Assessment:
-    """Add what the proposed checks say on this node, which must be an allowed one.
+    """Add what the proposed checks say on this node, if it is an allowed one.
 
     `environment` is that of the service if it runs here, and keeps its units and addresses.
     """
     definition = inquiry.definition
+    if definition.allow and nodeid not in definition.allow:
+        return found
     command = _permitted_command(inquiry, stored)
-    variables = {"TOTEMD_SERVICE": inquiry.name}
     url = definition.resources.check
+    is_same = stored and (stored.resources.check, stored.health_command) == (url, definition.health_command)
     objections = []
-    followed = Trial()
-    health = Trial()
+    followed = Trial(is_undecided=bool(definition.follow))
+    health = Trial(is_undecided=definition.has_health_check and not is_same)
 
     async def try_followed() -> None:
         nonlocal followed
         if objection := await _asks_itself(definition):
             objections.append(objection)
+            followed = Trial()
         else:
-            followed = await _try(inquiry, definition.followed_url, command, variables)
+            followed = await _try(inquiry, definition.followed_url, command, {"TOTEMD_SERVICE": inquiry.name})
 
-    async with trio.open_nursery() as nursery:
-        if definition.follow:
-            nursery.start_soon(try_followed)
-        health_command = command if definition.health_command else ""
-        is_same = stored and (stored.resources.check, stored.health_command) == (url, definition.health_command)
-        if not is_same and environment is not None:
-            health = await _try(inquiry, url, health_command, environment)
-            if health.failure and not health.mistake:
-                objections.append(f"the running service would fail, because {health.failure}")
-        elif not is_same:
-            # Without the service, only a mistake means something.
-            health = await _try(inquiry, "", health_command, variables)
-            health = Trial(mistake=await _unknown_host(url) or health.mistake)
+    with trio.move_on_at(trio.current_effective_deadline() - ANSWER_S):
+        async with trio.open_nursery() as nursery:
+            if definition.follow:
+                nursery.start_soon(try_followed)
+            health_command = command if definition.health_command else ""
+            if health.is_undecided and environment is not None:
+                health = await _try(inquiry, url, health_command, environment)
+            elif health.is_undecided:
+                health = await _look_up(url, health_command)
 
     is_withheld = command != definition.supervision.check_command
-    if health.failure and health.mistake and not inquiry.tries_command:
-        # The commands of release 0.5.0 read only the objections.
+    # The commands of release 0.5.0 read only the objections, and no mistakes.
+    if health.failure and not (health.mistake and inquiry.tries_command):
         objections.append(f"the running service would fail, because {health.failure}")
     return replace(
         found,
@@ -99,19 +107,23 @@ async def _try(inquiry: Inquiry, url: str, command: str, environment: Mapping[st
         return Trial(is_undecided=True)
     if not isinstance(failure, CommandFailure):
         return Trial(failure, await _unknown_host(url) if failure else "")
-    mistake = _CANNOT_RUN.get(failure.status or 0, "")
-    if failure.status == _MISUSE and await _has_syntax_error(command):
-        mistake = "it has a syntax error"
+    status = failure.status
+    if status == SYNTAX_ERROR and await look_up(command, TRIAL_S) != SYNTAX_ERROR:
+        # Many programs use that status for a verdict.
+        return Trial(str(failure))
+    mistake = _CANNOT_RUN.get(status or 0, "")
     # The output may hold secrets.
     if mistake and failure.output and inquiry.is_from_root:
         mistake += f" ({failure.output.splitlines()[-1][-OUTPUT_MAX:]})"
     return Trial(str(failure), mistake)
 
 
-async def _has_syntax_error(command: str) -> bool:
-    with suppress(OSError):
-        return await run_command(f"/bin/sh -n -c -- {shlex.quote(command)}", {}, TRIAL_S, bytearray()) == _MISUSE
-    return False
+async def _look_up(url: str, command: str) -> Trial:
+    """Find the mistakes in a health check. It is written for the owner, and could start or write something here."""
+    if mistake := await _unknown_host(url):
+        return Trial(mistake=mistake)
+    status = await look_up(command, TRIAL_S) if command else 0
+    return Trial(mistake=_CANNOT_RUN.get(status or 0, ""), is_undecided=status is None)
 
 
 async def _addresses(url: str) -> list[str] | None:
