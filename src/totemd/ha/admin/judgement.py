@@ -210,7 +210,7 @@ def way_back(
     new = after.snapshot.definitions
     old = dict(before.snapshot.definitions)
     for name in old.keys() & removed:
-        # To add a stopped service again would start it, unless that is a rename.
+        # To add a stopped service again starts it for a moment. That is only worth it to undo a rename.
         if not (is_wanted(old[name]) or any(map(after.snapshot.user_of, old[name].resources.exclusive))):
             del old[name]
     added = {name for name in changed if name in new and name not in old}
@@ -224,6 +224,7 @@ def way_back(
         commands = [f"totemctl service remove {name}" for name in dependents_first(after, sorted(added))]
         if restored:
             commands.append(_applying(export(restored, node_names, is_excerpt=True), ""))
+    commands += [f"totemctl service stop {name}" for name in removed if name in old and not is_wanted(old[name])]
     for name in sorted(added):
         if new[name].adopt and not has_run(before, name, new[name]):
             # The removal stops the units, which ran before the change.
