@@ -73,3 +73,22 @@ def test_a_faulty_import_does_not_stop_a_running_service(site, fault):
     time.sleep(REACTION_S)
     assert (site.active(), workload.stops) == (["hake"], stops)
     assert any(one["check"] == "service_failover" for one in findings(site))
+
+
+def test_a_command_never_makes_its_own_service_invalid(site):
+    site.changes(ADD)
+    put(site, "copy", addresses=("192.0.2.10/24",))
+    site.changes("service set web --unit other")
+    assert states(site) == {"web": "running", "copy": "invalid"}
+
+    put(site, "web", units=("other.service",), addresses=("192.0.2.10/24",), after=("gone",))
+    site.ctl("service set web --unit third --timeout 5", status=1)
+    assert states(site)["web"] == "running"
+    assert site.changes("service set web --unit third --clear after")
+
+    site.changes("service remove copy")
+    site.changes("service add db --unit db --grace 60")
+    put(site, "db", addresses=("192.0.2.10/24",))
+    site.changes("service restart web")
+    site.ctl("service set web --unit fourth --timeout 5", status=1)
+    assert states(site)["web"] == "running"

@@ -2,10 +2,13 @@
 
 import pytest
 
+from totemd import __version__
 from totemd.documents import encode
 from totemd.ha.core.model.contradictions import idle_setting
-from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
+from totemd.ha.core.model.reports import NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.placing.placement import Placement
 from totemd.ha.settings import BLANK, with_values
 from totemd.ownership.rules import Contender, OwnerRecord, Setup, Terms
 
@@ -18,11 +21,13 @@ def ran(definition, instance="runner"):
     return OwnerRecord(Contender(instance, 1), Terms(), ran_on=1, ran_with=Setup(definition.resources.checksum))
 
 
-def snapshot(definitions, owners=None):
+def snapshot(definitions, owners=None, version=__version__):
     """The files get their versions in the order of `definitions`."""
     documents = {f"{DEFINITIONS}/{name}": one for name, one in definitions.items()}
     documents |= {f"{OWNERS}/{name}": one for name, one in (owners or {}).items()}
-    return Snapshot({path: (version, encode(one)) for version, (path, one) in enumerate(documents.items(), 1)})
+    documents[f"{NODES}/1"] = NodeReport("runner", version=__version__)
+    documents[f"{NODES}/2"] = NodeReport("other", version=version)
+    return Snapshot({path: (number, encode(one)) for number, (path, one) in enumerate(documents.items(), 1)})
 
 
 @pytest.mark.parametrize(
@@ -63,9 +68,47 @@ def test_a_watchdog_clash_is_the_fault_of_the_newcomer():
     assert list(snapshot(services, {"slow": ran(services["slow"])}).definitions) == ["slow"]
 
 
+@pytest.mark.parametrize(("stop_s", "valid"), [(29.0, ["short", "slow"]), (29.5, ["short"])])
+def test_the_watchdog_must_be_a_second_longer_than_every_stop(stop_s, valid):
+    services = {"short": service("short", watchdog_s=30), "slow": service("slow", watchdog_s=60, stop_s=stop_s)}
+    assert list(snapshot(services).definitions) == valid
+
+
+@pytest.mark.parametrize(("allowed", "stays"), [(2, False), (99, True)])
+def test_an_excluded_owner_stays_only_if_no_allowed_node_is_there(allowed, stays):
+    web = service("web", allow=(allowed,))
+    placement = Placement(snapshot({"web": web}, {"web": ran(web)}), {"runner": 1, "other": 2}, "web", web)
+    assert placement.eligibility.is_allowed(1) == stays
+
+
 def test_a_part_stays_with_the_service_that_ran_with_it():
     web = service("web")
     services = {"copy": web, "web": web}
     assert list(snapshot(services).definitions) == ["copy"]
     assert list(snapshot(services, {"web": ran(web, "")}).definitions) == ["web"]
     assert list(snapshot(services, {"copy": ran(web, ""), "web": ran(web)}).definitions) == ["web"]
+
+
+@pytest.mark.parametrize("instance", ["runner", ""])
+def test_a_copy_does_not_win_when_the_service_gets_other_parts(instance):
+    web = service("web")
+    services = {"copy": web, "web": service("web", addresses=("192.0.2.10/24",))}
+    assert list(snapshot(services, {"web": ran(web, instance)}).definitions) == ["web"]
+
+
+def test_a_stopped_service_keeps_its_part_from_a_running_one():
+    services = {"thief": service("web"), "web": service("web")}
+    owners = {"thief": ran(service("thief")), "web": ran(service("web"), "")}
+    assert list(snapshot(services, owners).definitions) == ["web"]
+
+
+def test_a_definition_that_is_held_back_takes_no_part_from_a_later_one():
+    """A command sees these parts as free."""
+    assert list(snapshot({"orphan": service("web", after=("gone",)), "web": service("web")}).definitions) == ["web"]
+
+
+def test_all_runners_agree_with_one_of_release_0_5():
+    """That one would start the older definition, after a limited wait for the others' reports."""
+    services = {"thief": service("web"), "web": service("web"), "orphan": service("orphan", after=("gone",))}
+    found = snapshot(services, {"thief": ran(service("thief")), "web": ran(service("web"))}, "0.5.0")
+    assert (list(found.definitions), list(found.contradictions)) == (["thief", "orphan"], ["orphan"])

@@ -135,6 +135,17 @@ def _check_named_services(view: View, name: str, new: Definition, setting: Setti
         raise Refused("invalid", f"there is no service {unknown[0]!r} for --{setting.option}; others: {others}")
 
 
+def _check_stays_valid(future: View, name: str, new: Definition) -> None:
+    """Refuse new units or addresses if only the present ones keep the definition valid (OWN-37)."""
+    for other in new.after:
+        if other not in future.names:
+            raise Refused("invalid", f"{name} starts after {other}, but there is no such service: correct --after too")
+    for other in future.snapshot.rivals(name, new):
+        if other in future.names and other not in future.snapshot.definitions:
+            text = f"the invalid definition of {other} lists a part of {name}, and could take it after this change"
+            raise Refused("invalid", f"{text}: first correct or remove {other}")
+
+
 def validate_change(view: View, name: str, new: Definition, future: View | None = None) -> None:
     """Raise Refused if the cluster's current state does not allow the service to get the definition `new`.
 
@@ -152,6 +163,8 @@ def validate_change(view: View, name: str, new: Definition, future: View | None 
         if setting.kind is Kind.SERVICES:
             _check_named_services(view, name, new, setting, future)
     check_acyclic(future, name, new)
+    if old is not None and old.resources.checksum != new.resources.checksum:
+        _check_stays_valid(future, name, new)
     if old is not None:
         changeable(view, name)
         # An absent owner may still use the dropped parts, and another service could start them at once.

@@ -3,7 +3,8 @@
 from collections.abc import Iterable, Mapping
 from copy import copy
 from functools import cached_property
-from typing import TypeAlias
+from itertools import product
+from typing import Final, TypeAlias
 
 from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.model.contradictions import contradictions, has_run_with, with_dependents
@@ -17,8 +18,12 @@ from totemd.limits import SERVICES_MAX
 from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import replace
+from totemd.releases import Release
 
 Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
+
+_CHECKS_SINCE: Final = Release(0, 6)
+"""The first release whose runners judge a definition by the owner records."""
 
 
 class ParsedFile:
@@ -84,13 +89,15 @@ class Snapshot:
         self.invalid: dict[str, str] = {}
         """An error message for each file that failed to parse or validate, by path."""
         self.contradictions: dict[str, str] = {}
-        """By service, a fault that would make the definition invalid if the service had not run with its parts."""
+        """By service, a fault that stays in force, as when the service has already run with its parts."""
         self.exposed: set[str] = set()
         """The invalid files that were not read, because users other than root can write them. Commands fill it in."""
         self._users: dict[str, str] = {}
         self._namers: dict[str, dict[PayloadName, str]] = {}
         """The service that names each payload. Payloads that may overlap have the same `name`, which is the key."""
         self._files: dict[str, ParsedFile] = {}
+        self._outranked: list[ParsedFile] = []
+        """The definitions that are invalid only because another one has one of their parts."""
         known = previous._files if previous else {}
         known = known | {file.path: file for file in parsed}
         defining: list[ParsedFile] = []
@@ -137,24 +144,30 @@ class Snapshot:
 
     def _admit(self, files: list[ParsedFile]) -> None:
         """Decide which definitions are valid. `files` has the older ones first (OWN-37)."""
+        # An older runner goes by the age alone. If the others disagreed, two nodes could get one address.
+        goes_by_age = any(report.release < _CHECKS_SINCE for report in self.reports.values())
+        definitions = {file.name: file.document for file in files if isinstance(file.document, Definition)}
         unproven = {file.name for file in files if not has_run_with(file.checksum, self.owners.get(file.name))}
-        if self._define(files):
+        names = {path.removeprefix(f"{DEFINITIONS}/") for path in self.invalid} | definitions.keys()
+        found = contradictions(definitions, names, unproven)
+        faulty = {name: text for name, text in found.items() if name in unproven and not goes_by_age}
+        held_back = with_dependents(faulty, definitions, unproven) if faulty else {}
+        self.contradictions = {name: text for name, text in found.items() if name not in held_back}
+        self.invalid |= {f"{DEFINITIONS}/{name}": text for name, text in held_back.items()}
+        files = [file for file in files if file.name not in held_back]
+        conflicts = self._define(files)
+        if conflicts and not goes_by_age:
             # Every command rewrites a file, so the age alone would hand a running service's parts to the other one.
-            files = sorted(files, key=lambda file: (file.name in unproven, not self._runs_with(file)))
-            self.invalid |= self._define(files)
-        unproven &= self.definitions.keys()
-        names = {path.removeprefix(f"{DEFINITIONS}/") for path in self.invalid} | self.definitions.keys()
-        found = contradictions(self.definitions, names, unproven)
-        self.contradictions = {name: text for name, text in found.items() if name not in unproven}
-        faulty = {name: text for name, text in found.items() if name in unproven}
-        if faulty:
-            held_back = with_dependents(faulty, self.definitions, unproven)
-            self.invalid |= {f"{DEFINITIONS}/{name}": text for name, text in held_back.items()}
-            self._define([file for file in files if file.path not in self.invalid])
+            conflicts = self._define(sorted(files, key=lambda file: (file.name in unproven, self._idleness(file.name))))
+        self.invalid |= conflicts
+        self._outranked = [file for file in files if file.path in conflicts]
 
-    def _runs_with(self, file: ParsedFile) -> bool:
-        record = self.owners.get(file.name)
-        return record is not None and bool(record.owner.instance) and has_run_with(file.checksum, record)
+    def _idleness(self, name: str) -> int:
+        """Return 0 if a node has the service, 1 if one has had it, and 2 otherwise."""
+        record = self.owners.get(name)
+        if record is None:
+            return 2
+        return 0 if record.owner.instance else 1
 
     def _define(self, files: Iterable[ParsedFile]) -> dict[str, str]:
         """Make these the definitions, except those that conflict with an earlier one. Return those errors, by path."""
@@ -242,6 +255,17 @@ class Snapshot:
     def user_of(self, part: str) -> str:
         """Return the service that lists a unit or IP address, or ""."""
         return self._users.get(part, "")
+
+    def rivals(self, name: str, definition: Definition) -> list[str]:
+        """Return the invalid services that might prevail if this one got `definition`, with which it has not run."""
+        parts = definition.resources.exclusive
+        found = []
+        for file in self._outranked:
+            payloads = product(file.payloads, definition.named_payloads)
+            conflicts = parts.intersection(file.exclusive) or any(one.overlaps(other) for one, other in payloads)
+            if conflicts and (file.name in self.owners or name not in self.owners):
+                found.append(file.name)
+        return found
 
     def with_definitions(self, definitions: Mapping[str, Definition]) -> "Snapshot":
         """Return a forecast with only these services. `check_room` refuses the later of two that conflict."""
