@@ -1,17 +1,27 @@
 """What the history is told about a change of the services' files."""
 
 import json
+from contextlib import nullcontext
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
+import trio
 
+from totemd.cli.files.store_hooks import HOOKS
 from totemd.documents import encode
+from totemd.files.core.operations import Change
+from totemd.files.core.rights import Caller
 from totemd.files.core.state import State
 from totemd.files.core.steps import Put, Remove, Rename, SetRights
 from totemd.files.core.tree import Rights
 from totemd.files.reserved import AGENTS, FENCE_DEVICES, FENCE_SECRETS, FIREWALL, GUESTS
+from totemd.files.store.admission import Hello
+from totemd.files.store.audit import Author
+from totemd.files.store.requests import Handler
 from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
+from totemd.ha.runner import notes
 from totemd.ha.settings import BLANK, with_values
 from totemd.ha.store.edits import edits_of
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
@@ -38,9 +48,9 @@ def tree_with(files):
     return tree
 
 
-def edits(*steps, with_files=True):
+def edits(*steps, is_root=True, with_files=True):
     tree = tree_with({PATH: web(), "/saved/web": web(check_failures=9), f"{OWNERS}/web": record("runner")})
-    return edits_of(tree, steps, {2: "ling"}, with_files=with_files)
+    return edits_of(tree, steps, {2: "ling"}, is_root=is_root, with_files=with_files)
 
 
 @pytest.mark.parametrize(
@@ -67,9 +77,14 @@ def test_every_way_of_writing_is_described_by_its_effect(steps, actions):
     assert [edit.facts["action"] for edit in edits(*steps)] == actions
 
 
+def test_another_user_cannot_make_the_store_compare_all_definitions():
+    found = edits(Put(f"{GUESTS}/vm.qemu", b""), Remove(DEFINITIONS, whole=True), is_root=False)
+    assert [edit.facts["action"] for edit in found] == ["write"]
+
+
 def test_the_mount_names_files_by_id():
     tree = tree_with({PATH: web()})
-    (edit,) = edits_of(tree, [Put(tree.find(PATH).ident, web(prefer=(2,)))], {}, with_files=True)
+    (edit,) = edits_of(tree, [Put(tree.find(PATH).ident, web(prefer=(2,)))], {}, is_root=True, with_files=True)
     assert edit.facts["settings"] == [{"key": "prefer", "old": [], "new": [2]}]
 
 
@@ -91,5 +106,33 @@ def test_no_secret_is_recorded(step):
     assert SECRET not in edit.text + json.dumps(edit.facts)
 
 
+@pytest.mark.parametrize(("user", "login"), [("root", "alice"), ("bob", "")])
+def test_only_root_may_name_the_person_behind_it(user, login):
+    caller = Caller(user, (user,))
+    store = SimpleNamespace(state=SimpleNamespace(tree=tree_with({})), nodes={})
+    handler = Handler(store, caller, 1, None, None)
+    handler._hooks = HOOKS
+    handler._hello = Hello("totemctl", login="alice")
+    audited = handler._audit_record(Change((Put(f"{GUESTS}/vm.qemu", b""),), caller))
+    assert audited.author == Author(user=user, login=login)
+
+
 def test_the_state_that_programs_keep_beside_the_guests_is_not_recorded():
     assert edits(Put(f"{GUESTS}/vm.run", b"1"), with_files=False) == []
+
+
+@pytest.mark.parametrize("rest", [f"/health?password={SECRET}", f"/hooks/{SECRET}", f"?{SECRET}"])
+def test_the_event_of_a_failed_check_has_no_secret_either(monkeypatch, rest):
+    sent = []
+
+    async def history_note(kind, text, service):
+        sent.append(text)
+
+    async def fail():
+        async with trio.open_nursery() as tasks:
+            notes.Notes(tasks).add("service_failed", f"the check of http://db:81{rest} failed", "web")
+
+    daemon = SimpleNamespace(history_note=history_note, welcome=SimpleNamespace(features=()))
+    monkeypatch.setattr(notes, "open_client", lambda name: nullcontext(daemon))
+    trio.run(fail)
+    assert sent == ["the check of http://db:81/*** failed"]

@@ -46,7 +46,7 @@ class Edits(Protocol):
     """Returns what a change would do to the services. With `with_files`, also to other settings in the files."""
 
     def __call__(
-        self, tree: Tree, steps: Sequence[Step], nodes: Mapping[NodeId, str], *, with_files: bool
+        self, tree: Tree, steps: Sequence[Step], nodes: Mapping[NodeId, str], *, is_root: bool, with_files: bool
     ) -> list[Edit]: ...
 
 

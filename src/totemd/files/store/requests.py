@@ -193,7 +193,9 @@ class Handler:
         return AuditRecord(kind, author, ", ".join(texts), edits) if texts else None
 
     def _edits(self, change: Change, *, with_files: bool) -> list[Edit]:
-        return self._hooks.edits(self._store.state.tree, change.steps, self._store.nodes, with_files=with_files)
+        tree = self._store.state.tree
+        is_root = change.caller.is_root
+        return self._hooks.edits(tree, change.steps, self._store.nodes, is_root=is_root, with_files=with_files)
 
     async def _record(self, audited: AuditRecord, *, is_certain: bool) -> None:
         """Add an audit record to the log and the cluster's event history."""

@@ -8,6 +8,7 @@ import trio
 
 from totemd.client import open_client
 from totemd.client.errors import TotemdClientError
+from totemd.ha.core.model.urls import without_url_paths
 from totemd.limits import SERVICES_MAX
 
 NOTE_TIMEOUT_S: Final = 2.0
@@ -22,7 +23,8 @@ class Notes:
         self._is_sending = False
 
     def add(self, kind: str, text: str, service: str) -> None:
-        self._waiting.append((kind, text, service))
+        # The reason of a failure or a stop can quote the URL of a check.
+        self._waiting.append((kind, without_url_paths(text), service))
         if not self._is_sending:
             self._is_sending = True
             self._tasks.start_soon(self._send_all)

@@ -8,7 +8,6 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias, TypeVar
-from urllib.parse import urlsplit
 
 from totemd.documents import InvalidDocument, decode
 from totemd.files.core.entry import DIRECTORY, FILE, split
@@ -17,8 +16,9 @@ from totemd.files.core.steps import Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import AGENTS, FENCE_DEVICES, FIREWALL, GUESTS
 from totemd.files.store.audit import EDITS_BYTES_MAX, Edit
-from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, Policy, validate_name
+from totemd.ha.core.model.definitions import Definition, Policy, validate_name
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
+from totemd.ha.core.model.urls import HIDDEN, without_url_paths
 from totemd.ha.settings import BLANK, BY_KEY, Kind, settings_of
 from totemd.ids import NodeId
 from totemd.naming import node_name
@@ -28,8 +28,6 @@ from totemd.ownership.rules import OwnerRecord
 T = TypeVar("T")
 Names: TypeAlias = tuple[str, ...]
 NodeNames: TypeAlias = Mapping[NodeId, str]
-
-HIDDEN: Final = "***"
 
 _ROOT: Final = split(ROOT)
 _DEFINITIONS: Final = split(DEFINITIONS)
@@ -41,13 +39,15 @@ _TOPS: Final = {_ROOT, *(directory[:1] for directory in _SETTINGS_IN_FILES)}
 _FILE_ACTIONS: Final = {Put: "write", Remove: "delete", Rename: "rename"}
 
 
-def edits_of(tree: Tree, steps: Sequence[Step], nodes: NodeNames, *, with_files: bool) -> list[Edit]:
+def edits_of(tree: Tree, steps: Sequence[Step], nodes: NodeNames, *, is_root: bool, with_files: bool) -> list[Edit]:
     """Return what `steps` would do. `with_files` adds the files in which programs of totemd also keep their state."""
     placed = [(step, [_names(tree, target) for target in targets_of(step)]) for step in steps]
     if not any(names[:1] in _TOPS for _, places in placed for names in places):
         return []
     edits: list[Edit] = []
-    for place, after in sorted(_contents_after(tree, placed).items()):
+    # The runners obey no other user's files, and the comparison is costly even if the steps are refused later.
+    contents = _contents_after(tree, placed) if is_root else {}
+    for place, after in sorted(contents.items()):
         if place == _POLICY or place[:-1] in (_DEFINITIONS, _OWNERS):
             before = _content(tree, place)
             if before != after:
@@ -220,12 +220,7 @@ def _public(key: str, value: object) -> object:
         return value
     if key in BY_KEY and BY_KEY[key].root_only:
         return HIDDEN
-    if key in ("check", "follow") and value != FOLLOWS_COMMAND:
-        # A valid definition has no user in its URLs.
-        url = urlsplit(value)
-        has_more = url.path not in ("", "/") or url.query or url.fragment
-        return f"{url.scheme}://{url.netloc}/{HIDDEN}" if has_more else value
-    return value
+    return without_url_paths(value)
 
 
 def _of_settings(action: str, name: str, changed: Mapping[str, tuple[object, object]], nodes: NodeNames) -> Edit:
