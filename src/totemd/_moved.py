@@ -1038,6 +1038,7 @@ MOVED_NAMES = {
         "diagnosis.ring": "CRASH_LOOP_MIN LOST_RINGS",
         "presentation.findings": "Explanation",
     },
+    "diagnosis.health.checks": {"diagnosis.health.heavy_users": "SLOW_CLIENT_BYTES SLOW_CLIENT_SHARE slow_clients"},
     "diagnosis.health.file_checks": {"files.core.survey_results": "HUNG_WRITE_S"},
     "diagnosis.health.model": {"diagnosis.finding": "Outcome Severity", "files.core.survey_results": "UNRESPONSIVE_S"},
     "files.core.replica": {"files.core.writes.progress": "MULTICAST_ACK_S UNICAST_ACK_S UNICAST_ACKS_MAX"},
