@@ -24,6 +24,12 @@ def has_both_limits(cluster, values, result):
         return files.get(QUOTAS).data == b"1024 9 /t\n" and result["directory"]
 
 
+def usage_of_tree(cluster, values, result):
+    assert result["total"]["bytes"] == len("now\n")
+    # Only the API adds warnings to a result that changes nothing.
+    return {key: value for key, value in result.items() if key != "warnings"}
+
+
 ROWS = (
     Row(
         "show_file_usage",
@@ -32,7 +38,7 @@ ROWS = (
         "GET /file-usage?path=/t",
         None,
         tree,
-        lambda cluster, values, result: result["total"]["bytes"] == len("now\n") and result,
+        usage_of_tree,
     ),
     Row("list_file_quotas", "admin", "files quota", "GET /file-quotas", None, limited_tree),
     Row(
