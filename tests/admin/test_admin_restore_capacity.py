@@ -12,7 +12,7 @@ from totemd.admin.progress import Progress
 from totemd.client import FileEntry, open_files
 from totemd.files.core.state import LIMITS_MAX
 from totemd.files.core.tree import Limits
-from totemd.files.reserved import GUESTS, QUOTAS, SERVICES, Room
+from totemd.files.reserved import GUESTS, QUOTAS, RUNS, SERVICES, Room
 from totemd.record import replace
 
 pytestmark = pytest.mark.realtime
@@ -73,10 +73,10 @@ def test_full_files_are_restored_and_the_restore_can_be_repeated(tmp_path, monke
 
 
 def test_a_room_that_holds_more_than_its_size_is_written_within_the_limits(tmp_path, monkeypatch):
-    monkeypatch.setattr(capacity, "ROOMS", (Room(GUESTS, MIB - 1, 9), Room(QUOTAS, MIB, 1)))
+    monkeypatch.setattr(capacity, "ROOMS", (Room(GUESTS, MIB - 1, 9), Room(RUNS, 1, 1), Room(QUOTAS, MIB, 1)))
     file = tmp_path / "sea.backup"
-    file.write_bytes(encoded(MANIFEST, [*RECORDS, *OTHERS]))
+    file.write_bytes(encoded(MANIFEST, [*RECORDS, *OTHERS, entry(f"{GUESTS}/a.run", b"x")]))
     with open_backup(file) as backup:
         first, second = capacity.in_stages({"/" + "/".join(item.names): item for item in backup.items})
     assert f"{GUESTS}/a.qemu" in first
-    assert second.keys() == {"/", QUOTAS}
+    assert second.keys() == {"/", QUOTAS, GUESTS, f"{GUESTS}/a.run"}

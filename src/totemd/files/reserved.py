@@ -19,6 +19,9 @@ GUESTS: Final = "/guests"
 AGENTS: Final = "/agents"
 APPROVALS: Final = f"{GUESTS}/.approved"
 """The digests of root's files in AGENTS and FENCE_SECRETS. Stores of 0.3.0 keep tokens out of GUESTS, but not those."""
+CLAIMS: Final = f"{GUESTS}/.claims"
+RUNS: Final = f"{GUESTS}/*.{{run,note}}"
+"""Stands for the files directly in GUESTS for which `is_run_record` holds."""
 ERASURES: Final = "/totemd-erasures"
 FIREWALL: Final = "/totemd-firewall"
 QUOTAS: Final = "/totemd-quotas"
@@ -91,7 +94,11 @@ ROOMS: Final = (
     Room(f"{NODES}/logs", 16 * _MIB, 4096),
     Room(FENCE_DEVICES, 4 * _MIB, 256),
     Room(FENCE_SECRETS, 4 * _MIB, 256),
-    Room(GUESTS, 136 * _MIB, 8192),
+    Room(GUESTS, 64 * _MIB, 4096),
+    # What runners write has its own rooms, because root can put anything beside the definitions.
+    Room(RUNS, 72 * _MIB, 4096),
+    Room(CLAIMS, _MIB, 1),
+    Room(APPROVALS, _MIB, 4096),
     Room(AGENTS, 64 * _MIB, 4096),
     Room(ERASURES, _MIB, 256),
     Room(FIREWALL, 8 * _MIB, 256),
@@ -102,6 +109,14 @@ ROOMS: Final = (
 """A room directly inside another follows it, and does not count for it. tests/files/core/test_files_space.py has the
 arithmetic.
 """
+
+RUN_RECORD_BYTES: Final = {".run": 64, ".note": 68 * 1024}
+"""The largest size of each record of a guest's run, by its suffix. A note can name all images of a definition."""
+
+
+def is_run_record(name: str, size: int) -> bool:
+    """Return whether a file of this name and size counts for RUNS if it lies directly in GUESTS."""
+    return size <= RUN_RECORD_BYTES.get(name[name.rfind(".") :], -1)
 
 
 def is_closed_to_tokens(path: str, *, or_below: bool = False) -> bool:

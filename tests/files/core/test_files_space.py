@@ -9,7 +9,7 @@ from test_files_releases import Mixed
 
 from totemd.documents import encode
 from totemd.files.core import quotas
-from totemd.files.core.entry import DIRECTORY, ROOT
+from totemd.files.core.entry import DIRECTORY, ROOT, split
 from totemd.files.core.kept_marks import KEEPS_GROUPS, KEEPS_MARKS, as_delivered, with_flag
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import GROUPS_MAX, Change, SetLimits
@@ -20,7 +20,20 @@ from totemd.files.core.state import LIMITS_MAX, State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.core.totals import Amount, is_root_only
 from totemd.files.core.tree import Rights
-from totemd.files.reserved import AGENTS, GUESTS, NODES, OWNERS, QUOTAS, RESERVED, ROOMS, SERVICES
+from totemd.files.reserved import (
+    AGENTS,
+    APPROVALS,
+    CLAIMS,
+    GUESTS,
+    NODES,
+    OWNERS,
+    QUOTAS,
+    RESERVED,
+    ROOMS,
+    RUN_RECORD_BYTES,
+    RUNS,
+    SERVICES,
+)
 from totemd.ha import definitions
 from totemd.ha.core.model import paths
 from totemd.ha.core.model.definitions import Definition, Resources, Supervision
@@ -145,6 +158,26 @@ def test_a_room_ends_at_its_size_and_leaves_the_others_alone(full):
     assert full.change(Put(f"{NODES}/2", bytes(FILE_BYTES))) == ""
 
 
+@pytest.mark.parametrize("name", ["{}.img", "installer{}.run", "{}.note"])
+def test_roots_other_files_leave_the_room_of_the_guests_records_alone(full, name):
+    assert full.change(MakeDirectory(GUESTS), MakeDirectory(f"{GUESTS}/old")) == ""
+    assert full.change(Put(f"{GUESTS}/a.run", b"")) == ""
+    room = ROOM[GUESTS]
+    large = [Put(f"{GUESTS}/{name.format(number)}", bytes(FILE_BYTES)) for number in range(room.bytes // FILE_BYTES)]
+    empty = [Put(f"{GUESTS}/old/{number}.run", b"") for number in range(room.entries - 2 - len(large))]
+    for step in large:
+        assert full.change(step) == ""
+    for first in range(0, len(empty), 500):
+        assert full.change(*empty[first : first + 500]) == ""
+    assert full.change(Put(f"{GUESTS}/old/0.run", b"x")) == "full"
+    assert full.change(Put(f"{GUESTS}/b.qemu", b"")) == "full"
+    assert full.change(Put(f"{GUESTS}/a.run", bytes(33)), Put(f"{GUESTS}/b.run", bytes(33))) == ""
+    assert full.change(Put(f"{GUESTS}/a.note", bytes(2000))) == ""
+    assert full.change(Put(f"{GUESTS}/.claims", bytes(2000))) == ""
+    assert full.change(MakeDirectory(APPROVALS), Put(f"{APPROVALS}/a", bytes(100))) == ""
+    assert full.change(Rename(f"{GUESTS}/a.note", f"{GUESTS}/a.txt")) == "full"
+
+
 def test_the_rooms_hold_the_most_services_on_the_most_nodes():
     longest = tuple(f"{number:0250}" for number in range(SERVICE_PARTS_MAX))
     related = ("s" * 63,) * SERVICE_RELATIONS_MAX
@@ -173,10 +206,10 @@ def test_the_rooms_hold_the_most_services_on_the_most_nodes():
         # No failover depends on these logs.
         paths.LOGS: Amount(3 * SERVICES_MAX * log_bytes, 1 + 3 * SERVICES_MAX),
         paths.FENCE_DEVICES: Amount(NODES_MAX * definitions.BYTES_MAX, 1 + NODES_MAX),
-        # Each guest has a definition and the notes of its run. The file of claims and agents' approvals are there too.
-        GUESTS: Amount(
-            SERVICES_MAX * (2 * definitions.BYTES_MAX + 1024) + FILE_BYTES, 5 + 3 * SERVICES_MAX + NODES_MAX
-        ),
+        GUESTS: Amount(SERVICES_MAX * definitions.BYTES_MAX, 1 + SERVICES_MAX),
+        RUNS: Amount(SERVICES_MAX * sum(RUN_RECORD_BYTES.values()), len(RUN_RECORD_BYTES) * SERVICES_MAX),
+        CLAIMS: Amount(FILE_BYTES, 1),
+        APPROVALS: Amount((SERVICES_MAX + NODES_MAX) * 256, 3 + SERVICES_MAX + NODES_MAX),
         AGENTS: Amount(SERVICES_MAX * definitions.BYTES_MAX, 1 + SERVICES_MAX),
     }
     for path, need in needs.items():
@@ -280,6 +313,27 @@ def test_quotas_need_a_file_of_roots_and_spare_the_clusters_records():
     assert files.change(Put("/app/a", b"12")) == "full"
     assert files.change(SetRights(QUOTAS, owner="ann")) == ""
     assert files.change(Put("/app/a", b"12")) == ""
+
+
+def test_the_room_of_runs_follows_each_kind_of_step():
+    files = Files()
+    path = f"{GUESTS}/a.run"
+    assert files.change(MakeDirectory(GUESTS), MakeDirectory(f"{GUESTS}/old")) == ""
+    for step, expected in [
+        (Put(path, bytes(33)), Amount(33, 1)),
+        (Put(path, bytes(65)), Amount()),
+        (Put(path, bytes(3)), Amount(3, 1)),
+        (SetRights(path, owner="ann"), Amount()),
+        (SetRights(path, owner="root"), Amount(3, 1)),
+        (SetRights(GUESTS, mode=0o777), Amount()),
+        (SetRights(GUESTS, mode=0o755), Amount(3, 1)),
+        (Rename(path, f"{GUESTS}/old/a.run"), Amount()),
+        (Rename(f"{GUESTS}/old/a.run", f"{GUESTS}/a.note"), Amount(3, 1)),
+        (MakeDirectory(path), Amount(3, 1)),
+        (Remove(f"{GUESTS}/a.note"), Amount()),
+    ]:
+        assert files.change(step) == ""
+        assert own_records(files.state.tree)[split(RUNS)] == expected, step
 
 
 def counted(tree, entry, *, only_roots):

@@ -9,9 +9,10 @@ from totemd.admin.files.paths import ancestors
 from totemd.admin.files.sources import Item
 from totemd.client import Files
 from totemd.client.errors import Refused
+from totemd.files.core.entry import FILE
 from totemd.files.core.state import LIMITS_MAX
 from totemd.files.core.tree import Limits
-from totemd.files.reserved import ROOMS, SERVICES
+from totemd.files.reserved import GUESTS, ROOMS, RUNS, SERVICES, is_run_record
 
 ENTRIES_MAX: Final = LIMITS_MAX.entries + sum(room.entries for room in ROOMS)
 """The most entries that the shared files can have ([FIL-44])."""
@@ -72,6 +73,9 @@ def _room_of(path: str, wanted: Mapping[str, Item]) -> str:
     way = [path, *ancestors(path)][:-1]
     if any(wanted[one].owner != "root" or wanted[one].mode & 0o022 for one in way):
         return ""
+    item = wanted[path]
+    if way[1:] == [GUESTS] and item.kind == FILE and is_run_record(item.names[-1], item.size):
+        return RUNS
     return next((one for one in way if one in _ROOMS), "")
 
 

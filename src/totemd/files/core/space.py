@@ -17,7 +17,7 @@ from totemd.files.core.rights import targets_of
 from totemd.files.core.steps import MakeLink, Put, Remove, Rename, Step
 from totemd.files.core.totals import Amount, is_root_only
 from totemd.files.core.tree import Tree
-from totemd.files.reserved import ROOMS
+from totemd.files.reserved import ROOMS, RUNS
 from totemd.releases import Feature, Release
 
 SPACE_RULES: Final = Feature("quotas of directories", Release(0, 6))
@@ -25,6 +25,7 @@ SPACE_RULES: Final = Feature("quotas of directories", Release(0, 6))
 HEEDS_ROOMS: Final = "\0heeds rooms"
 
 _ROOMS: Final = {split(room.path): Amount(room.bytes, room.entries) for room in ROOMS}
+_RUNS: Final = split(RUNS)
 
 
 def under_rules_of(release: Release, encoded: bytes, operation: Operation) -> tuple[bytes, Operation]:
@@ -42,16 +43,27 @@ def own_records(tree: Tree) -> dict[Names, Amount]:
     """Return how much each room holds. Only what no user but root can write counts, so nobody else can fill a room."""
     used: dict[Names, Amount] = {}
     for names in _ROOMS:
-        used[names] = Amount()
-        entry = tree.find("/".join(names))
-        if entry is not None and all(map(is_root_only, list(tree.way(names))[1:])):
-            total = tree.totals.of(tree, entry)
-            used[names] = Amount(total.root_bytes, total.root_entries)
+        used[names] = _roots_in(tree, names)
     # Outer rooms come first in the table, so this subtracts an inner room while it still includes its own inner ones.
     for names in _ROOMS:
         if names[:-1] in used:
             used[names[:-1]] = used[names[:-1]].minus(used[names])
     return used
+
+
+def _roots_in(tree: Tree, names: Names) -> Amount:
+    """Return how much a room holds together with its inner ones."""
+    way = list(tree.way(names))
+    if len(way) < len(names) or not all(map(is_root_only, way[1:])):
+        return Amount()
+    directory = way[-1].ident
+    if names == _RUNS:
+        return tree.totals.runs_in(tree, directory)
+    entry = tree.get(tree.child(directory, names[-1]))
+    if entry is None:
+        return Amount()
+    total = tree.totals.of(tree, entry)
+    return Amount(total.root_bytes, total.root_entries)
 
 
 def _below(tree: Tree, names: Names) -> Amount:

@@ -3,7 +3,8 @@
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, Protocol
 
-from totemd.files.core.entry import DIRECTORY, Entry
+from totemd.files.core.entry import DIRECTORY, FILE, Entry
+from totemd.files.reserved import is_run_record
 
 
 class Amount(NamedTuple):
@@ -24,13 +25,20 @@ def is_root_only(entry: Entry) -> bool:
 class Total:
     """What lies below one directory. `root_*` leaves out what another user can write, and everything below that."""
 
-    __slots__ = ("bytes", "entries", "root_bytes", "root_entries")
+    __slots__ = ("bytes", "entries", "root_bytes", "root_entries", "runs")
 
     def __init__(self) -> None:
         self.bytes = 0
         self.entries = 0
         self.root_bytes = 0
         self.root_entries = 0
+        self.runs = Amount()
+        """Root's files directly in the directory that look like the records of a guest's run."""
+
+    def count_run(self, entry: Entry, sign: int) -> None:
+        size = len(entry.data)
+        if entry.kind == FILE and is_run_record(entry.name, size) and is_root_only(entry):
+            self.runs = Amount(self.runs.bytes + sign * size, self.runs.entries + sign)
 
     def add(self, other: "Total", sign: int, *, is_roots: bool) -> None:
         self.bytes += sign * other.bytes
@@ -63,8 +71,13 @@ class Totals:
             total = Total()
             for entry in tree.names_in(directory).values():
                 total.add(self.of(tree, entry), 1, is_roots=True)
+                total.count_run(entry, 1)
             self.known[directory] = total
         return total
+
+    def runs_in(self, tree: Entries, directory: int) -> Amount:
+        """Return `Total.runs` of a directory."""
+        return self._below(tree, directory).runs
 
     def of(self, tree: Entries, entry: Entry) -> Total:
         """Return the total of an entry together with its descendants."""
@@ -84,6 +97,7 @@ class Totals:
         ident = entry.parent
         if ident not in self.known:
             return
+        self.known[ident].count_run(entry, sign)
         change = self.of(tree, entry)
         is_roots = True
         while ident in self.known:

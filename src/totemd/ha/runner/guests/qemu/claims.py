@@ -13,6 +13,7 @@ from totemd.client import NotApplied
 from totemd.client._files import Files
 from totemd.documents import InvalidDocument, decode, encode_tersely
 from totemd.errors import OperatorError
+from totemd.files.reserved import CLAIMS
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS, GUESTS, OWNERS
 from totemd.ha.core.model.warning_kinds import DUPLICATE_MAC, SHARED_DISK
@@ -23,7 +24,7 @@ from totemd.ha.runner.guests.qemu.uses import Manner, Use
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import record, replace
 
-PATH: Final = f"{GUESTS}/.claims"
+PATH: Final = CLAIMS
 
 
 @record
