@@ -194,3 +194,26 @@ def test_reserved_room_begins_with_the_last_upgrade_and_survives_a_downgrade(pre
         assert not takes_record()
         switch(stores[2], NEW)
         assert takes_record()
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_the_previous_release_does_not_replay_a_journal_by_other_rules(previous_release, tmp_path_factory, nodes):
+    """FIL-46: it would refuse the last write, and take the result for the state that it has acknowledged."""
+    with managed_cluster(tmp_path_factory.mktemp("replay"), nodes, token_ms=3000) as cluster:
+        stores = cluster.start_stores()
+        with open_files(stores[0].socket) as files:
+            files.put("/log", b"x")
+            files.set_limits(total_bytes=files.status()["bytes"])
+            files.change([{"do": "directory", "path": "/guests"}, {"do": "put", "path": "/guests/a.run", "data": b"x"}])
+        for store in stores:
+            store.kill()
+        stores[0].python = previous_release.python
+        stores[0].start()
+        retry_until("the store knows that it lacks writes", lambda: (stores[0].status() or {}).get("damaged"))
+        if nodes == 1:
+            switch(stores[0], NEW)
+        for store in stores[1:]:
+            store.start()
+        check_equal(stores)
+        with open_files(stores[0].socket) as files:
+            assert files.get("/guests/a.run").data == b"x"

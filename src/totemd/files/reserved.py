@@ -1,7 +1,7 @@
 """The subtrees of the shared files that totemd itself uses, who may change them, and the room that they have.
 
 The store that admits a change applies RESERVED, on top of the permissions. The replicas do not, so replicas of
-different releases cannot diverge. They do apply ROOMS: a change there needs a new flag (core/space.py).
+different releases cannot diverge. They do apply ROOMS: a change there needs new rules (core/rules.py).
 """
 
 from enum import Enum, auto

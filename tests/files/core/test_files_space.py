@@ -15,7 +15,8 @@ from totemd.files.core.operation_bytes import checked_operation, decode_operatio
 from totemd.files.core.operations import GROUPS_MAX, Change, SetLimits
 from totemd.files.core.replica import Replica
 from totemd.files.core.rights import ROOT_CALLER, Caller
-from totemd.files.core.space import HEEDS_ROOMS, own_records, under_rules_of
+from totemd.files.core.rules import RULES_OF_ROOMS, rules_of
+from totemd.files.core.space import own_records
 from totemd.files.core.state import LIMITS_MAX, State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.core.totals import Amount, is_root_only
@@ -65,8 +66,8 @@ class Files:
         assert self.change(MakeDirectory("/app", rights=ANNS)) == ""
 
     def apply(self, operation, release=CURRENT):
-        encoded, _ = under_rules_of(release, *as_delivered(*checked_operation(operation)))
-        return self.state.apply(b"l" * 8, next(self._numbers), 0, decode_operation(encoded))[0].code
+        _, delivered = as_delivered(*checked_operation(operation))
+        return self.state.apply(b"l" * 8, next(self._numbers), 0, delivered, rules_of(release))[0].code
 
     def change(self, *steps, caller=ROOT_CALLER, release=CURRENT):
         return self.apply(Change(steps, caller), release)
@@ -242,7 +243,7 @@ def test_the_rule_holds_exactly_while_no_store_of_the_previous_release_takes_par
     assert grow() == ""
 
 
-def test_the_journal_has_the_flag_so_that_a_replay_has_the_same_result(monkeypatch):
+def test_the_journal_has_the_operation_as_it_was_sent_and_the_rules(monkeypatch):
     journaled = []
     save = Replica._save
 
@@ -252,8 +253,9 @@ def test_the_journal_has_the_flag_so_that_a_replay_has_the_same_result(monkeypat
 
     group = Mixed(CURRENT, CURRENT, CURRENT)
     monkeypatch.setattr(Replica, "_save", note)
-    group.commit(1, Change((Put("/log", b"x"),)))
-    assert [HEEDS_ROOMS in decode_operation(cause.operation).caller.groups for cause in journaled] == [True] * 3
+    change = Change((Put("/log", b"x"),))
+    group.commit(1, change)
+    assert [(decode_operation(cause.operation), cause.rules) for cause in journaled] == [(change, RULES_OF_ROOMS)] * 3
 
 
 def test_a_state_transfer_leaves_no_outdated_totals():
@@ -264,15 +266,15 @@ def test_a_state_transfer_leaves_no_outdated_totals():
     before = state.version, state.items(), {number: list(one.values()) for number, one in enumerate(state.tree.buckets)}
     group.commit(1, Change((Remove("/app/a"),)))
     state.load(*before)
-    change = with_flag(Change((Put("/app/b", b"x"),)), HEEDS_ROOMS)
-    assert state.apply(b"l" * 8, 1, 0, change)[0].code == "full"
+    change = Change((Put("/app/b", b"x"),))
+    assert state.apply(b"l" * 8, 1, 0, change, RULES_OF_ROOMS)[0].code == "full"
 
 
 def test_all_flags_survive_in_a_full_list_of_groups():
     caller = Caller("ann", (*(f"g{number}" for number in range(GROUPS_MAX - 1)), "by:ann"))
     change = with_flag(Change((Rename("/a", "/b"),), caller), KEEPS_GROUPS)
-    encoded, _ = under_rules_of(CURRENT, *as_delivered(*checked_operation(change)))
-    assert {KEEPS_GROUPS, KEEPS_MARKS, HEEDS_ROOMS, "by:ann"} < set(decode_operation(encoded).caller.groups)
+    encoded, _ = as_delivered(*checked_operation(change))
+    assert {KEEPS_GROUPS, KEEPS_MARKS, "by:ann"} < set(decode_operation(encoded).caller.groups)
 
 
 def test_a_quota_limits_growth_by_any_step_and_user():

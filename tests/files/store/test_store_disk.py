@@ -21,8 +21,10 @@ from totemd.errors import MachineError
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.entry import Entry
 from totemd.files.core.operation_bytes import checked_operation
-from totemd.files.core.operations import Change
+from totemd.files.core.operations import Change, SetLimits
+from totemd.files.core.rules import FIRST_RULES, RULES_OF_ROOMS
 from totemd.files.core.steps import Put, Remove
+from totemd.files.reserved import QUOTAS
 from totemd.files.store import database, journal
 from totemd.files.store import disk as disk_module
 from totemd.files.store.database import Database
@@ -67,10 +69,10 @@ class Writer:
         self.disk.begin()
         await self.wait()
 
-    def do(self, operation):
-        cause = OperationRecord(LIFE, self.state.count + 1, 0, checked_operation(operation)[0])
+    def do(self, operation, rules=FIRST_RULES):
+        cause = OperationRecord(LIFE, self.state.count + 1, 0, checked_operation(operation)[0], rules)
         self.disk.announce([cause])
-        _, changes = self.state.apply(LIFE, cause.number, 0, operation)
+        _, changes = self.state.apply(LIFE, cause.number, 0, operation, rules)
         self.disk.put(Store(changes, cause))
         self.disk.begin()
 
@@ -457,3 +459,20 @@ async def test_conflict_copies_whose_names_collide_do_not_block_the_store(tmp_pa
         writer.disk.conflict_copies.add([(path, writer.state.tree.find("/file")) for path in paths])
         writer.disk.conflict_copies.flush()
     assert [path.read_bytes() for path in tmp_path.glob("aside/**/*") if path.is_file()] == [b"only here"] * 2
+
+
+def test_a_replay_applies_each_operation_by_its_own_rules(tmp_path):
+    """FIL-46."""
+
+    async def main():
+        async with writing(tmp_path / "files") as writer:
+            await writer.begin()
+            writer.do(SetLimits(100, 1, 1))
+            writer.do(Change((Put(QUOTAS, b"taken"),)), RULES_OF_ROOMS)
+            writer.do(Change((Put(QUOTAS, b"refused"),)), FIRST_RULES)
+            await writer.wait()
+            return await images(writer, tmp_path / "files", 1), writer.state.digest()
+
+    image, digest = trio.run(main)
+    state = loaded(image).state
+    assert (state.tree.at(QUOTAS).data, state.digest()) == (b"taken", digest)

@@ -4,11 +4,14 @@ import ctypes
 import os
 from random import Random
 
+import msgpack
 import pytest
 
 from totemd.files.core.effects import OperationRecord, Promise
+from totemd.files.core.rules import FIRST_RULES, NEWEST_RULES
+from totemd.files.core.state import DIGEST_BYTES
 from totemd.files.store import journal as journal_module
-from totemd.files.store.journal import Batch, EpochStart, Journal
+from totemd.files.store.journal import Batch, EpochStart, Journal, batch_from
 
 BLOCK = 4096
 HEADER = 24
@@ -130,6 +133,21 @@ def test_only_later_promises_and_epochs_are_replayed(disk):
         disk.journal.batches(3, 7)
     for version, promised, lacking in [(3, 7, [promise, start]), (3, 8, [start]), (8, 9, [])]:
         assert disk.journal.batches(version, promised) == lacking
+
+
+@pytest.mark.parametrize("start", [(), (EpochStart(8, {"item": b"value"}),)])
+def test_a_record_keeps_the_rules_of_each_operation_and_unknown_ones_match_no_state(start):
+    """FIL-46."""
+    digest = bytes(range(DIGEST_BYTES))
+
+    def written(*rules):
+        return Batch(3, 5, digest, (*start, *[OperationRecord(b"life", 1, 5, b"x", one) for one in rules]))
+
+    for batch in written(FIRST_RULES), written(NEWEST_RULES), written(FIRST_RULES, NEWEST_RULES):
+        assert batch_from(b"".join(batch.encode())) == batch
+    assert len(batch_from(b"".join(written(FIRST_RULES, NEWEST_RULES + 1).encode())).digest) > DIGEST_BYTES
+    # An older release must find the plain digest.
+    assert msgpack.packb(digest) in b"".join(written(FIRST_RULES).encode())
 
 
 def test_preallocation_keeps_the_records_and_the_files_are_private(disk, monkeypatch):

@@ -4,6 +4,7 @@ from typing import TypeAlias
 
 from totemd.files.core.entry import Entry
 from totemd.files.core.messages import Member
+from totemd.files.core.rules import FIRST_RULES
 from totemd.files.core.state import Outcome, Stored
 from totemd.record import record
 from totemd.wire.witness import StoreReport
@@ -49,13 +50,14 @@ class OperationRecord:
     """A file or lock operation in the on-disk journal, with everything needed to replay it after a restart.
 
     `life` is the random id of the totemd-files process that sent the operation. `number` is the operation's sequence
-    number within that process.
+    number within that process. `rules` are those by which it is applied.
     """
 
     life: bytes
     number: int
     time_ns: int
     operation: bytes
+    rules: int = FIRST_RULES
 
 
 @record

@@ -21,13 +21,10 @@ KEEPS_GROUPS: Final = "\0keeps groups"
 
 
 def with_flag(change: Change, flag: str) -> Change:
-    """Return the change with a flag before its author. In a full list of groups, earlier flags survive."""
+    """Return the change with a flag before its author. In a full list of groups, an earlier flag survives."""
     groups = list(change.caller.groups)
     if len(groups) == GROUPS_MAX:
-        dropped = -3
-        while groups[dropped].startswith("\0"):
-            dropped -= 1
-        del groups[dropped]
+        del groups[-3]
     groups.insert(max(1, len(groups) - 1), flag)
     return Change(change.steps, Caller(change.caller.user, tuple(groups)))
 

@@ -83,7 +83,7 @@ from totemd.files.core.round import (
     explain,
 )
 from totemd.files.core.round_starts import JoinWave, PromiseRelay, RingDelay
-from totemd.files.core.space import under_rules_of
+from totemd.files.core.rules import rules_of
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import MakeDirectory
@@ -1082,15 +1082,14 @@ class Replica:
         self._send_operations()
 
     def _on_operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
+        rules = rules_of(self.release)
         found = []
         for number, sent in message.operations:
             encoded = self._portions.complete(sender, sent)
             operation = self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded)
             encoded, operation = as_delivered(encoded, operation)
-            encoded, operation = under_rules_of(self.release, encoded, operation)
-            found.append(
-                DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation)
-            )
+            cause = OperationRecord(peer.hello.life, number, message.time_ns, encoded, rules)
+            found.append(DeliveredOperation(cause, operation))
         if self._combined is not None:
             self._combined.delivered(sender, self.now)
         receiver = self.transfers.receiver
@@ -1135,7 +1134,7 @@ class Replica:
     def _apply(self, wanted: DeliveredOperation) -> Outcome:
         assert self.phase is CURRENT or self.phase is REJOINING
         cause = wanted.cause
-        outcome, changes = self.state.apply(cause.life, cause.number, cause.time_ns, wanted.operation)
+        outcome, changes = self.state.apply(cause.life, cause.number, cause.time_ns, wanted.operation, cause.rules)
         if outcome.code == "fault":
             self._emit(LogMessage("error", f"an operation was refused: {outcome.text}"))
         for name in self.state.locks.named(changes.items):

@@ -1,7 +1,6 @@
 """Decides whether a change fits: the limits, the cluster's reserved rooms beyond them, and quotas ([FIL-44], [FIL-45]).
 
-Stores of 0.5 know only the limits. So the replicas flag a change at its delivery if none of them is that old, and
-journal it with the flag. The rules need no state of their own: they follow from the tree.
+This applies from RULES_OF_ROOMS on (rules.py). It needs no state of its own: everything follows from the tree.
 """
 
 from collections.abc import Mapping
@@ -9,9 +8,7 @@ from typing import Final
 
 from totemd.files.core.entry import split
 from totemd.files.core.errors import FileError
-from totemd.files.core.kept_marks import with_flag
-from totemd.files.core.operation_bytes import checked_operation
-from totemd.files.core.operations import Change, Operation
+from totemd.files.core.operations import Change
 from totemd.files.core.quotas import Names
 from totemd.files.core.rights import targets_of
 from totemd.files.core.steps import MakeLink, Put, Remove, Rename, Step
@@ -22,21 +19,8 @@ from totemd.releases import Feature, Release
 
 SPACE_RULES: Final = Feature("quotas of directories", Release(0, 6))
 
-HEEDS_ROOMS: Final = "\0heeds rooms"
-
 _ROOMS: Final = {split(room.path): Amount(room.bytes, room.entries) for room in ROOMS}
 _RUNS: Final = split(RUNS)
-
-
-def under_rules_of(release: Release, encoded: bytes, operation: Operation) -> tuple[bytes, Operation]:
-    """Return an operation as the replicas apply and journal it in a round of this release."""
-    if release < SPACE_RULES.since or not isinstance(operation, Change):
-        return encoded, operation
-    try:
-        return checked_operation(with_flag(operation, HEEDS_ROOMS), is_good=True)
-    except FileError:
-        # It has no room for the flag, on every replica alike. No client can send so large a change.
-        return encoded, operation
 
 
 def own_records(tree: Tree) -> dict[Names, Amount]:

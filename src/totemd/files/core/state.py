@@ -30,7 +30,8 @@ from totemd.files.core.operations import (
 )
 from totemd.files.core.quotas import Quotas
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX, ROOT_CALLER, Caller, allowed
-from totemd.files.core.space import HEEDS_ROOMS, SpaceCheck
+from totemd.files.core.rules import FIRST_RULES, RULES_OF_ROOMS
+from totemd.files.core.space import SpaceCheck
 from totemd.files.core.steps import (
     CheckLock,
     CheckVersion,
@@ -60,6 +61,9 @@ table maps each key to its index.
 """
 
 REPLICAS_MAX: Final = 64
+
+DIGEST_BYTES: Final = 16
+"""The length of the checksum of a whole state."""
 
 # These versions show where a returning replica diverged from the others. Epochs without writes are not counted.
 EPOCHS_MAX: Final = 1000
@@ -158,7 +162,7 @@ def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
     data.
     """
     parts = b"".join(part.to_bytes(8, "big") for part in (version, items_digest, tree_digest))
-    return blake2b(parts, digest_size=16).digest()
+    return blake2b(parts, digest_size=DIGEST_BYTES).digest()
 
 
 def digest_of_items(items: Mapping[str, bytes]) -> int:
@@ -216,8 +220,10 @@ class State:
 
     # Operations
 
-    def apply(self, life: bytes, number: int, time_ns: int, operation: Operation) -> tuple[Outcome, Stored]:
-        """Apply or reject a file or lock operation. Return its outcome and the changes to write to disk.
+    def apply(
+        self, life: bytes, number: int, time_ns: int, operation: Operation, rules: int = FIRST_RULES
+    ) -> tuple[Outcome, Stored]:
+        """Apply or reject a file or lock operation by `rules`. Return its outcome and the changes to write to disk.
 
         An operation is identified by `life`, the id of the sending totemd-files process, and by its sequence `number`.
         A duplicate of a recent operation changes nothing, and gets the original outcome.
@@ -233,7 +239,7 @@ class State:
         token = 0
         try:
             if isinstance(operation, Change):
-                self._apply_change(operation, before + 1, time_ns)
+                self._apply_change(operation, before + 1, time_ns, rules)
             elif isinstance(operation, (Release, Expire)):
                 self._end_lock(operation, time_ns)
             else:
@@ -255,11 +261,11 @@ class State:
         author = operation.caller.author if isinstance(operation, Change) else ""
         return outcome, self._collect_changes(life, number, outcome, common=common, author=author)
 
-    def _apply_change(self, change: Change, first_version: int, time_ns: int) -> None:
+    def _apply_change(self, change: Change, first_version: int, time_ns: int, rules: int) -> None:
         tree, caller = self.tree, change.caller
         tree.entry_budget = inf if caller.is_root else RECURSIVE_ENTRIES_MAX
         space = None
-        if HEEDS_ROOMS in caller.groups:
+        if rules >= RULES_OF_ROOMS:
             space = SpaceCheck(tree, self.quotas.of(tree), change)
         tree.checks_limits = space is None
         for version, step in enumerate(change.steps, first_version):

@@ -627,7 +627,9 @@ class Disk:
 def _repeat(state: State, cause: OperationRecord | EpochStart) -> Store:
     """Apply a part of a journal record to `state` again."""
     if isinstance(cause, OperationRecord):
-        return Store(state.apply(cause.life, cause.number, cause.time_ns, decode_operation(cause.operation))[1], cause)
+        operation = decode_operation(cause.operation)
+        _, changes = state.apply(cause.life, cause.number, cause.time_ns, operation, cause.rules)
+        return Store(changes, cause)
     items = {name: value for name, value in (state.items() | cause.items).items() if value is not None}
     return Store(state.load_items(cause.version, items))
 

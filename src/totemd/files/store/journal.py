@@ -14,12 +14,14 @@ from mmap import MAP_PRIVATE, mmap
 from pathlib import Path
 from shutil import disk_usage
 from struct import Struct
-from typing import Final
+from typing import Any, Final
 from zlib import crc32
 
 import msgpack
 
 from totemd.files.core.effects import OperationRecord, Promise
+from totemd.files.core.rules import FIRST_RULES, NEWEST_RULES
+from totemd.files.core.state import DIGEST_BYTES
 from totemd.files.store.disk_worker import DiskWorker
 from totemd.host.portability import MADV_HUGEPAGE, O_DIRECT, write_durably
 from totemd.host.state import sync_directory
@@ -90,6 +92,17 @@ class Batch:
         """Whether this record holds anything but operations."""
         return self.promise is not None or any(isinstance(one, EpochStart) for one in self.causes)
 
+    def _precondition(self) -> bytes:
+        """Return what a replay needs: the digest, and a byte with each cause's rules unless all are FIRST_RULES.
+
+        A release that lacks those rules takes the whole for a wrong digest, so it knows that it has lost writes.
+        """
+        rules = [one.rules if isinstance(one, OperationRecord) else FIRST_RULES for one in self.causes]
+        if not any(rules):
+            return self.digest
+        assert len(self.digest) == DIGEST_BYTES
+        return self.digest + bytes(rules)
+
     def encode(self) -> tuple[bytes, bytes]:
         """Serialize this journal record as two byte strings, to be written one after the other.
 
@@ -105,13 +118,13 @@ class Batch:
                 causes.append([one.life, one.number, one.time_ns, last])
         if self.is_of_a_round:
             promise = (0, b"") if self.promise is None else (self.promise.epoch, self.promise.store)
-            body = [self.digest, causes, *promise]
+            body = [self._precondition(), causes, *promise]
             # An older release cannot replay this. If its database lacks the changes, it takes the body for a wrong
             # digest, and knows that it has lost writes. A lone promise goes into a field that it ignores.
             fields = [self.time_ns, body, []] if causes else [body, self.time_ns, b"", []]
             return msgpack.packb([self.before, *fields]), b""
         causes[-1][-1] = b""
-        return packed_up_to_bytes([self.before, self.time_ns, self.digest, causes], len(last)), last
+        return packed_up_to_bytes([self.before, self.time_ns, self._precondition(), causes], len(last)), last
 
 
 def batch_from(data: bytes) -> Batch:
@@ -128,8 +141,21 @@ def batch_from(data: bytes) -> Batch:
         digest = b""
     else:
         time_ns, digest, causes = rest
-    steps = tuple([EpochStart(*one) if len(one) == 2 else OperationRecord(*one) for one in causes])
+    rules = digest[DIGEST_BYTES:]
+    if len(rules) == len(causes) and max(rules, default=FIRST_RULES) <= NEWEST_RULES:
+        digest = digest[:DIGEST_BYTES]
+    else:
+        # It names no rules, or those of a later release. Then the digest stays too long to match any state.
+        rules = bytes([FIRST_RULES] * len(causes))
+    steps = tuple([_cause_from(fields, number) for fields, number in zip(causes, rules, strict=True)])
     return Batch(before, time_ns, digest, steps, Promise(epoch, store) if epoch else None)
+
+
+def _cause_from(fields: list[Any], rules: int) -> OperationRecord | EpochStart:
+    if len(fields) == 2:
+        return EpochStart(*fields)
+    life, number, time_ns, operation = fields
+    return OperationRecord(life, number, time_ns, operation, rules)
 
 
 class Journal:
