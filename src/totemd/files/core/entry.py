@@ -4,13 +4,16 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from struct import Struct
 from sys import intern
-from typing import Final
+from typing import Final, TypeAlias
 from zlib import crc32
 
 from totemd.errors import BadPacket
 from totemd.files.core.errors import FileError
 from totemd.packed import pack
 from totemd.record import record
+
+Names: TypeAlias = tuple[str, ...]
+"""The components of a path."""
 
 FILE: Final = 1
 """The type code of a regular file."""
@@ -137,7 +140,7 @@ def check_name(name: str) -> None:
         )
 
 
-def split(path: str) -> tuple[str, ...]:
+def split(path: str) -> Names:
     """Split a path into its components; `/a//b/` equals `a/b`. Raise FileError if the path is invalid."""
     names = tuple(name for name in path.split("/") if name)
     for name in names:
@@ -161,7 +164,7 @@ def check_length(depth: int, size: int) -> None:
         raise FileError("name_too_long", text)
 
 
-def is_safe_link(names: tuple[str, ...], target: str) -> bool:
+def is_safe_link(names: Names, target: str) -> bool:
     """Return whether a symbolic link is safe, meaning that its target stays inside the replicated file system.
 
     `names` are the components of the link's own path. Only links within the root-only directory /private may point into

@@ -5,15 +5,13 @@ They are the lines of an ordinary file, so earlier releases can replicate them, 
 
 import re
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
-from totemd.files.core.entry import FILE, ROOT, split
+from totemd.files.core.entry import FILE, ROOT, Names, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.totals import Amount, is_root_only
 from totemd.files.core.tree import TreeQueries
 from totemd.files.reserved import QUOTAS, ROOMS
-
-Names: TypeAlias = tuple[str, ...]
 
 QUOTAS_MAX: Final = 1000
 

@@ -6,10 +6,9 @@ This applies from RULES_OF_ROOMS on (rules.py). It needs no state of its own: ev
 from collections.abc import Mapping
 from typing import Final
 
-from totemd.files.core.entry import split
+from totemd.files.core.entry import Names, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import Change
-from totemd.files.core.quotas import Names
 from totemd.files.core.rights import targets_of
 from totemd.files.core.steps import MakeLink, Put, Remove, Rename, Step
 from totemd.files.core.totals import Amount, is_root_only

@@ -6,7 +6,7 @@ from pathlib import Path
 from posixpath import commonprefix, normpath
 from typing import Final
 
-from totemd.files.core.entry import DEPTH_MAX, LINK
+from totemd.files.core.entry import DEPTH_MAX, LINK, Names
 from totemd.files.core.rights import READ, SEARCH, Caller, may
 from totemd.files.core.state import Event, Stored
 from totemd.files.core.tree import Rights, TreeQueries
@@ -29,8 +29,6 @@ LINKS_MAX: Final = 40
 
 INDEXED_NAMES_MAX: Final = 32
 """The most names that one watch takes in the index. A chain of symbolic links could otherwise cost megabytes."""
-
-Names = tuple[str, ...]
 
 
 @record

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final, TypeAlias, TypeVar
 
 from totemd.documents import InvalidDocument, decode
-from totemd.files.core.entry import DIRECTORY, FILE, split
+from totemd.files.core.entry import DIRECTORY, FILE, Names, split
 from totemd.files.core.rights import targets_of
 from totemd.files.core.steps import Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
@@ -26,7 +26,6 @@ from totemd.ownership.migration import Manner
 from totemd.ownership.rules import OwnerRecord
 
 T = TypeVar("T")
-Names: TypeAlias = tuple[str, ...]
 NodeNames: TypeAlias = Mapping[NodeId, str]
 
 _ROOT: Final = split(ROOT)

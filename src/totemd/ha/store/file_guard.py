@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from totemd.documents import InvalidDocument, decode
-from totemd.files.core.entry import DIRECTORY, Entry, split
+from totemd.files.core.entry import DIRECTORY, Entry, Names, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.rights import targets_of
 from totemd.files.core.state import State
@@ -29,8 +29,6 @@ from totemd.record import replace
 _ROOT: Final = split(ROOT)
 _LIVE: Final = reserved_for(Writers.RUNNERS)
 _NO_CHANGE: Final = MakeDirectory("/", may_exist=True)
-
-Names = tuple[str, ...]
 
 
 def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_check: bool = False) -> tuple[Step, ...]:

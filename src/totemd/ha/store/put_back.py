@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final, TypeVar
 
 from totemd.documents import InvalidDocument, decode, encode
-from totemd.files.core.entry import DIRECTORY, FILE, split
+from totemd.files.core.entry import DIRECTORY, FILE, Names, split
 from totemd.files.core.steps import Put
 from totemd.files.core.tree import Tree
 from totemd.ha.core.model.definitions import Definition, Policy, same_resources, validate_name
@@ -21,7 +21,6 @@ from totemd.ownership.states import State
 from totemd.record import replace
 
 T = TypeVar("T")
-Names = tuple[str, ...]
 
 COMMAND_FIELDS: Final = (
     "started",

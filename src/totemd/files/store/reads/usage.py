@@ -6,8 +6,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from totemd.files.core.entry import DIRECTORY, Entry
-from totemd.files.core.quotas import Names
+from totemd.files.core.entry import DIRECTORY, Entry, Names
 from totemd.files.core.rights import READ, SEARCH, Caller, may
 from totemd.files.core.totals import Amount
 from totemd.files.core.tree import SLICE_ENTRIES, Limits, TreeQueries
