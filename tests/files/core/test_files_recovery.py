@@ -154,9 +154,9 @@ def test_a_full_epoch_is_followed_by_the_next_and_no_write_notices(is_catching_u
     for member in group.members.values():
         apply = member.replica.state.apply
 
-        def apply_and_fill(life, number, time_ns, operation, apply=apply, state=member.replica.state):
+        def apply_and_fill(*arguments, apply=apply, state=member.replica.state):
             state.version += NARROW - 10_000 if state.version == epoch else 0
-            return apply(life, number, time_ns, operation)
+            return apply(*arguments)
 
         member.replica.state.apply = apply_and_fill
     if not is_catching_up:
