@@ -53,6 +53,20 @@ def test_a_container_is_dormant_if_dockerd_would_start_it(host, policy, state, i
     assert report_of(host.manage(unit_of("docker start web"))).dormant == ("docker:web",) * is_dormant
 
 
+@pytest.mark.parametrize("engine", [{"Job": (7, "/job/7")}, {"Job": (0, "/"), "ActiveState": "activating"}])
+@pytest.mark.parametrize("policy", ["always", "no"])
+def test_a_dormant_container_bars_a_start_until_the_boot_has_started_its_engine(host, engine, policy):
+    engines.DOCKER_PID.unlink()
+    docker_container(host, policy, running=True)
+    host.other_units["docker.service"] = engine
+    supervised = host.manage(unit_of("docker start web"))
+    assert supervised.suspicion().is_absent == (policy == "no")
+
+    host.other_units["docker.service"] = {"Job": (0, "/"), "ActiveState": "failed"}
+    look(supervised)
+    assert supervised.suspicion().is_absent
+
+
 def test_a_running_container_is_dormant_whatever_its_last_stop_was(host):
     docker_container(host, "unless-stopped", running=True, stopped_by_hand=True)
     assert report_of(host.manage(unit_of("docker start web"))).dormant == ("docker:web",)

@@ -92,8 +92,12 @@ class Host:
         """By a pid that Linux never gives out, the container and its start time."""
         self.start = None
         """The last start of the service's unit, which is up unless this is None."""
+        self.other_units = {}
+        """Their properties, by name."""
 
     async def properties(self, name):
+        if name in self.other_units:
+            return self.other_units[name]
         if self.start is None or name != UNIT:
             return {}
         moments = {"InactiveExit": self.start.began_s, "ActiveEnter": self.start.ended_s}

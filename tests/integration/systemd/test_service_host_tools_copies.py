@@ -60,6 +60,8 @@ def test_a_proposed_container_on_the_pinned_node_bars_the_others_despite_an_ackn
 
 def test_a_start_waits_for_an_absent_node_whose_boot_starts_an_unguarded_copy(site):
     site.shell("tope", "docker start web")
+    # At the next boot, the runner is ready long before docker restarts the container.
+    site.node("tope").write("/etc/systemd/system/docker.service.d/slow.conf", "[Service]\nExecStartPre=sleep 25\n")
     site.attempt("hake", f"{ADD} --no-wait")
     wait_for_status(site, "may be the service's")
     # The report that tells of the copy must have reached the other nodes.
@@ -69,7 +71,8 @@ def test_a_start_waits_for_an_absent_node_whose_boot_starts_an_unguarded_copy(si
     assert copies(site, ["hake", "ling"]) == []
 
     site.switch_on("tope")
-    site.wait("docker has restarted it", lambda: site.attempt("tope", "docker ps -q | grep -q .")[0] == 0, 90)
+    site.wait("docker has restarted it", lambda: site.attempt("tope", "docker ps -q | grep -q .")[0] == 0, 120)
+    assert copies(site) == ["tope"]
     wait_for_status(site, "may be the service's")
     assert copies(site) == ["tope"]
 

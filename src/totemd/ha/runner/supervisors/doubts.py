@@ -89,6 +89,9 @@ def doubts_about(member: Member, pinned_by: Collection[str], *, has_storage: boo
     """Yield the doubts that a unit's proposed or suspected guests cast on the stopped service."""
     if member.finding is None:
         return
+    if member.finding.is_booting:
+        for name in sorted(map(str, member.finding.dormant)):
+            yield maybe_present(printable(f"the host is booting, and may be about to start {name}"))
     # The pin for a start can end before the other nodes have heard of a doubt.
     is_pinned = member.unit.name in pinned_by and not member.may_lift_pin
     # A start would add a second unnamed container, or accept one that has started without its disk.

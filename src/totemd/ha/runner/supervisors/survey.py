@@ -59,6 +59,8 @@ class Case:
     """Whether the service names its payloads. That replaces all that is confirmed, for each of its units."""
     stop: UnitStop | None = None
     """A stop that is over, and has yet to be judged."""
+    is_booting: bool = False
+    """Whether the present boot may yet start what is dormant."""
 
 
 class Finding:
@@ -75,6 +77,7 @@ class Finding:
         """The running guests that are suspected, whether or not they are proposed."""
         self.dormant: set[PayloadName] = set()
         """What is proposed and has no guard, although a boot would start it."""
+        self.is_booting = case.is_booting
         self.has_idle_payload = False
         """Whether something that is proposed exists here, and no boot would start it."""
         self.is_certain = True

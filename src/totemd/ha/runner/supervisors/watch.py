@@ -15,6 +15,7 @@ from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.supervisors import engines, guards
+from totemd.ha.runner.supervisors.boot import awaits_engine
 from totemd.ha.runner.supervisors.claims import claims_of
 from totemd.ha.runner.supervisors.confirmation import OTHER_DELAY_S, PROPOSED_DELAY_S, Start
 from totemd.ha.runner.supervisors.doubts import about_unconfirmed, doubts_about, unguarded, warning_cause
@@ -90,6 +91,8 @@ class Supervised(ServiceSource):
         self._failure = ""
         """Why the guards are not installed."""
         self._is_outdated = False
+        self._is_booting = True
+        """True until systemd has once shown that no engine is waiting to start."""
         self._looking = trio.Lock()
         self._installer = trio.CapacityLimiter(1)
         self._asker = trio.CapacityLimiter(1)
@@ -237,6 +240,7 @@ class Supervised(ServiceSource):
     async def _look(self, members: Mapping[str, Member]) -> None:
         began_s = time.monotonic()
         attempts = {name: member.attempt for name, member in members.items()}
+        await self._follow_boot(members.values())
         cases = {name: await self._case(member) for name, member in members.items()}
         findings = await in_thread(survey, cases, limiter=self._installer, abandon_on_cancel=True)
         self.tracker.may_have_guests = any(finding.claims for finding in findings.values())
@@ -254,9 +258,15 @@ class Supervised(ServiceSource):
         if self._claimants.keys() != {name for name, member in self._members.items() if member.may_have_claims}:
             self._arrange()
 
+    async def _follow_boot(self, members: Iterable[Member]) -> None:
+        """Ask before the look, so that it finds whatever the boot has started."""
+        if self._is_booting and any(member.proposal.names for member in members):
+            with suppress(OSError), trio.move_on_after(POLL_S):
+                self._is_booting = await awaits_engine(self._systemd)
+
     async def _case(self, member: Member) -> Case:
         name = member.unit.name
-        case = member.case(is_up=self._is_up(name))
+        case = replace(member.case(is_up=self._is_up(name)), is_booting=self._is_booting)
         if self._named or case.named or member.unit.is_template:
             member.phase = Phase.SEEN
             return replace(case, has_setting=bool(self._named))
