@@ -476,3 +476,22 @@ def test_a_replay_applies_each_operation_by_its_own_rules(tmp_path):
     image, digest = trio.run(main)
     state = loaded(image).state
     assert (state.tree.at(QUOTAS).data, state.digest()) == (b"taken", digest)
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+def test_a_stop_during_a_journal_write_leaves_nothing_to_replay(tmp_path, monkeypatch, is_announced):
+    """FIL-46: the previous release would take that record for damage."""
+    # The stop comes before the end of the write is noticed.
+    monkeypatch.setattr(Disk, "_on_journal_write", lambda _: None)
+    if not is_announced:
+        monkeypatch.setattr(Disk, "announce", lambda *_: None)
+
+    async def main():
+        async with writing(tmp_path / "files") as writer:
+            await writer.begin()
+            writer.do(Change((Put("/file", b"last"),)), RULES_OF_ROOMS)
+        return writer.state.digest()
+
+    digest = trio.run(main)
+    image = shutil.copytree(tmp_path / "files", tmp_path / "image", ignore=shutil.ignore_patterns("*-operations?"))
+    assert loaded(image).state.digest() == digest

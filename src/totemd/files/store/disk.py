@@ -126,6 +126,8 @@ class Disk:
         """The checksum of the file system as of the last change written to disk."""
         self._in_flight: Unwritten | None = None
         """The batch of changes that is being written to disk; None if no write is in progress."""
+        self._is_appending = False
+        """Whether `_in_flight` is on its way to the journal."""
         self._write_began_at = 0.0
         self._write_ended_at = 0.0
         self._last_write_s = 0.0
@@ -287,8 +289,10 @@ class Disk:
 
     def close(self) -> None:
         """Flush the journaled changes to the database, then close the journal and the database."""
-        # Nothing is lost without this call, but the next start is slower because it must replay the journal.
+        # Nothing is lost without this call, but the next start must replay the journal, which an older release cannot.
         self._worker.close()
+        if self._is_appending and not self._announced:
+            self._note_journaled()
         self._commit_point.close()
         self._renew_overlay()
         if self._journaled:
@@ -473,25 +477,32 @@ class Disk:
             is_quick = size_bytes < QUICK_BYTES and not self._database_lock.locked()
             if is_quick or not self._has_overlay:
                 return False
-        return self._journal.begin(batch)
+        self._is_appending = self._journal.begin(batch)
+        return self._is_appending
 
     def _on_journal_write(self) -> None:
         """Handle the completion or failure of a journal write."""
+        self._is_appending = False
         try:
             self._journal.end()
         except OSError:
             self._journal_refused.set()
             return
-        batch = self._in_flight
-        assert batch is not None
         before = self._version
-        if batch.version is not None:
-            self._version = batch.version
-        self._journaled.follow(batch)
+        batch = self._note_journaled()
         is_round = batch.promise is not None or epoch_of(self._version) > before
         if is_round or self._journal.needs_checkpoint or self._journaled.replaced_bytes > REPLACED_BYTES:
             self._checkpoint_wanted.set()
         self._finish()
+
+    def _note_journaled(self) -> Unwritten:
+        """Add the current batch to what the next checkpoint writes, and return it."""
+        batch = self._in_flight
+        assert batch is not None
+        if batch.version is not None:
+            self._version = batch.version
+        self._journaled.follow(batch)
+        return batch
 
     def _finish(self) -> None:
         """Tell the replica that the current batch of changes is on disk, and start writing the next batch."""
