@@ -50,6 +50,7 @@ from totemd.limits import (
 )
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
 from totemd.releases import CURRENT, PREVIOUS
+from totemd.wire.epochs import epoch_of
 
 ANN = Caller("ann", ("staff", "by:ann"))
 ANNS = Rights(0o755, "ann", "staff")
@@ -243,6 +244,28 @@ def test_the_rule_holds_exactly_while_no_store_of_the_previous_release_takes_par
     assert grow() == ""
 
 
+@pytest.mark.parametrize(("oldest", "code"), [(CURRENT, ""), (PREVIOUS, "full")])
+def test_a_change_that_arrives_during_a_state_transfer_has_the_rules_of_its_round(oldest, code):
+    """FIL-46."""
+    group = Mixed(CURRENT, oldest, CURRENT)
+    group.end(3)
+    group.settle()
+    group.commit(1, Change((Put("/log", b"x"),)))
+    group.commit(1, SetLimits(100, 1, 2))
+    group.start(3)
+    for _ in range(10_000):
+        group.step()
+        if group[1].replica.transfers.source:
+            break
+    ticket = group[1].replica.submit(Change((Put(QUOTAS, b"x"),)), group.now, 10)
+    before = group[1].replica.state.version
+    group.settle()
+    assert group[1].answers[ticket].code == code
+    group.check_alike(1, 2, 3)
+    # A replica that has diverged is repaired in a further round.
+    assert epoch_of(group[3].replica.state.version) == epoch_of(before)
+
+
 def test_the_journal_has_the_operation_as_it_was_sent_and_the_rules(monkeypatch):
     journaled = []
     save = Replica._save
@@ -335,6 +358,9 @@ def test_the_room_of_runs_follows_each_kind_of_step():
         (Remove(f"{GUESTS}/a.note"), Amount()),
     ]:
         assert files.change(step) == ""
+        assert own_records(files.state.tree)[split(RUNS)] == expected, step
+        # A replica that has just started must find the same.
+        files.state.tree.totals.known.clear()
         assert own_records(files.state.tree)[split(RUNS)] == expected, step
 
 
