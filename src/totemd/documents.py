@@ -37,6 +37,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "has_aliases",
     "has_receiver",
     "is_sole_candidate",
+    "is_unchecked",
     "is_unproven",
     "left_for_shutdown",
     "lifts_pin",

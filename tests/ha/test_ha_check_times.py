@@ -7,14 +7,13 @@ import pytest
 import trio
 
 from totemd.documents import decode
-from totemd.ha.admin.settings import _new_features
 from totemd.ha.core.local.check_times import IoCounters, Progress, Standbys, StartHistory, detection_s
 from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner import checks, monitor
 from totemd.ha.runner.activation.supervising import Overseer
 from totemd.ha.runner.systemd import UnitState
-from totemd.ha.settings import BLANK, with_values
+from totemd.ha.settings import BLANK, new_features, with_values
 from totemd.releases import Release
 
 ADDRESS = with_values(BLANK, {"addresses": ("192.0.2.10/24",), "check_command": "probe"})
@@ -125,8 +124,8 @@ def test_an_invisible_recovery_gets_twice_the_time_at_each_attempt_on_any_node(k
 @pytest.mark.parametrize(("old", "follow"), [(ADDRESS, FOLLOWS_COMMAND), (SERVER, "tcp://localhost:1")])
 def test_following_a_command_or_with_units_waits_for_the_upgrade(old, follow):
     new = with_values(old, {"follow": follow})
-    assert max(feature.since for feature in _new_features(old, new)) == Release(0, 5)
-    assert not list(_new_features(new, new))
+    assert max(feature.since for feature in new_features(old, new)) == Release(0, 5)
+    assert not list(new_features(new, new))
 
 
 class Program:

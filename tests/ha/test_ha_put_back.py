@@ -12,7 +12,7 @@ from totemd.ha.core.model.definitions import Definition, Policy, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
 from totemd.ha.store.file_guard import guarded
 from totemd.ownership.migration import Manner
-from totemd.ownership.rules import AUTOMATIC, FROZEN, Blame, Contender, OwnerRecord, Terms
+from totemd.ownership.rules import AUTOMATIC, FROZEN, Blame, Contender, OwnerRecord, Setup, Terms
 from totemd.record import replace
 
 PATH = f"{DEFINITIONS}/web"
@@ -46,7 +46,7 @@ def admitted(state, steps, is_token=False):
 
 
 def stored(state, steps, is_token=False):
-    return replace(admitted(state, steps, is_token), revision=0)
+    return replace(admitted(state, steps, is_token), revision=0, is_unchecked=False)
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -68,6 +68,17 @@ def test_only_other_resources_get_a_new_revision(way):
     assert admitted(damaged, WAYS[way]).revision > damaged.tree.find(PATH).version
     assert admitted(state_with({PATH: replace(SETTINGS, revision=7)}), WAYS[way]).revision == 7
     assert admitted(state_with({}), WAYS[way]).revision == SAVED.revision
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_only_units_and_addresses_that_are_new_here_are_unchecked(way):
+    """OWN-44."""
+    ran = OwnerRecord(Contender(), Terms(), ran_with=Setup(parts=SAVED.resources.checksum))
+    assert admitted(state_with({}), WAYS[way]).is_unchecked
+    assert admitted(state_with({PATH: Definition(Resources(("b.service",)))}), WAYS[way]).is_unchecked
+    assert admitted(state_with({PATH: replace(SETTINGS, is_unchecked=True)}), WAYS[way]).is_unchecked
+    assert not admitted(state_with({PATH: SETTINGS}), WAYS[way]).is_unchecked
+    assert not admitted(state_with({f"{OWNERS}/web": ran}), WAYS[way]).is_unchecked
 
 
 def test_the_mount_and_tokens_are_treated_alike():

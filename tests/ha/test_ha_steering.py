@@ -57,6 +57,8 @@ def test_only_the_target_and_the_drained_nodes_are_free():
     moved = asdict(MOVED)
     # A started service has the default, which is not encoded.
     del moved["stopped_for_handover"]
+    assert not steers(KEEP, Put(PATH, encode(replace(MOVED, is_unchecked=True)), 4))
+    del moved["is_unchecked"]
     free = {key for key, new in variations(moved) if steers(KEEP, Put(PATH, encode(new), 4))}
     assert free == {"target", "manner"}
     policy = Policy(drained_live=(2,), drained_save=(3,))

@@ -14,7 +14,7 @@ from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, Fencin
 from totemd.ha.core.model.memory import format_mib
 from totemd.ha.core.model.payload_names import FORMS
 from totemd.record import record, replace
-from totemd.releases import Release
+from totemd.releases import Feature, Release
 
 FIRST_RELEASE: Final = Release(0, 2)
 """The first release that had services."""
@@ -240,3 +240,20 @@ def status_rows(
             case _:
                 text = ", ".join(value) if isinstance(value, tuple) else str(value)
         yield setting.title or setting.label, text
+
+
+def new_features(old: Definition | None, new: Definition) -> Iterator[Feature]:
+    """Yield what the change introduces."""
+    before = settings_of(old or BLANK)
+    for key, value in settings_of(new).items():
+        if value not in (before[key], DEFAULTS[key]):
+            setting = BY_KEY[key]
+            yield Feature(f"--{setting.option}", setting.since)
+    check = new.resources.check
+    if check != before["check"] and check.lower().startswith("https:"):
+        yield Feature("https checks", Release(0, 3))
+    if new.follow == FOLLOWS_COMMAND and before["follow"] != FOLLOWS_COMMAND:
+        yield Feature("--follow with a command", Release(0, 5))
+    had_following_units = before["follow"] and before["units"]
+    if new.follow and new.resources.units and not had_following_units:
+        yield Feature("--follow with units", Release(0, 5))

@@ -587,7 +587,8 @@ class View(Cluster):
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[State, str]:
         placement = self.placement(name)
         copies = self.why_held_back(name)
-        if not (placement.definition.started or placement.sightings.strays):
+        has_strays = any(nodeid not in placement.sightings.objections for nodeid in placement.sightings.strays)
+        if not (placement.definition.started or has_strays):
             cause = _HANDING_OVER if placement.definition.stopped_for_handover else STATES[State.STOPPED]
             return State.STOPPED, cause + (copies and f", but {copies}")
         if placement.standing.blame and placement.standing.is_suspended and placement.definition.started:

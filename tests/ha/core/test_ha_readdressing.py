@@ -7,7 +7,7 @@ from totemd.documents import encode
 from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
-from totemd.ha.core.model.paths import DEFINITIONS, NODES
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ownership.rules import Terms
 from totemd.ownership.states import State
@@ -104,6 +104,21 @@ def test_an_address_that_the_record_does_not_show_is_not_added():
     give_address_to_s1(cluster)
     cluster.run(100, 100)
     assert (giver.resources.addresses, taker.resources.addresses) == ((), resources(1).addresses)
+
+
+def test_a_restart_does_not_add_an_address_that_the_record_does_not_show():
+    cluster = beside_s1()
+    change(cluster, 2)
+    cluster.run()
+    giver, taker = cluster.nodes[1], cluster.nodes[2].workloads["s1"]
+    giver.write = lambda path, *rest, write=giver.write: None if path.startswith(OWNERS) else write(path, *rest)
+    change(cluster, 1)
+    cluster.run()
+    giver.has_runner = False
+    change(cluster, 2)
+    give_address_to_s1(cluster)
+    cluster.run(100, 100)
+    assert (giver.state, taker.resources.addresses) == (State.STOPPED, resources(1).addresses)
 
 
 def test_two_services_gain_addresses_at_once():

@@ -114,6 +114,7 @@ class Outcome:
             view = self._session.services.view()
             idle = [one for one in view.overview().services if one.state != State.RUNNING and should_run(view, one)]
             due = [one for one in idle if not is_stranded(view, one) and not view.awaits_check(one.name)]
+            due = [one for one in due if not view.placement(one.name).sightings.objections]
             # A service that waits for another is settled when that one is.
             names = abbreviated(one.name for one in due if one.state != State.FAILED and not one.waits_for)
             if not names or time.monotonic() >= deadline:

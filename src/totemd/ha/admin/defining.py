@@ -9,12 +9,15 @@ from totemd.ha.admin.inquiry import assessed
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, log_removals, request
 from totemd.ha.admin.settings import applied, needs_inquiry, same_parts, validate, validate_change
+from totemd.ha.core.model.contradictions import awaits_vetting
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ha.core.model.warning_kinds import VITAL
 from totemd.ha.settings import DEFAULTS, Settings, with_values
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.limits import SERVICE_ACKNOWLEDGED_MAX
 from totemd.ownership.migration import Manner
 from totemd.ownership.rules import reservation
 from totemd.record import record, replace
@@ -59,7 +62,7 @@ def submit(
         if needs_inquiry(checked, new) and needs_inquiry(old, new):
             raise Refused("conflict", f"someone else has changed service {name} meanwhile: try again")
         new = storage.with_disks_to_fence(view, name, new, answers)
-        return definition_writes(view, name, new, preview)
+        return definition_writes(view, name, with_forced_units(new, answers) if proposal.force else new, preview)
 
     if proposal.dry_run or needs_inquiry(view.snapshot.definitions.get(name), checked):
         answers = assessed(access, view, Inquiry(name, checked), report)
@@ -79,9 +82,21 @@ def submit(
     return Submission(proposal.dry_run or bool(version), version, preview)
 
 
+def with_forced_units(new: Definition, answers: Mapping[NodeId, Assessment]) -> Definition:
+    """Record the vital units that --force takes over, so that the service does not wait after a restore (OWN-44)."""
+    forced = {f"{VITAL}:{unit}" for answer in answers.values() for unit in answer.vital_units}
+    acknowledged = forced.union(new.acknowledged)
+    if not forced or len(acknowledged) > SERVICE_ACKNOWLEDGED_MAX:
+        return new
+    return replace(new, acknowledged=tuple(sorted(acknowledged)))
+
+
 def definition_writes(view: View, name: str, new: Definition, preview: Preview | None, target: NodeId = 0) -> Writes:
     """Return the writes that store a checked definition. `target` is that of a move which is to go on."""
     writes = dict(log_removals(view, name))
+    # A command's inquiry does not probe the addresses that the service has already.
+    is_unchecked = awaits_vetting(view.snapshot.definitions.get(name), view.snapshot.owners.get(name))
+    new = replace(new, is_unchecked=is_unchecked)
     if preview and preview.adopt and name not in view.names and not view.held(name):
         # The running copy has no deadline yet, so no other node may start the service until it is adopted.
         path = f"{OWNERS}/{name}"

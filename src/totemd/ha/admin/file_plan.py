@@ -8,7 +8,7 @@ from totemd.client.errors import Refused
 from totemd.ha.admin import storage
 from totemd.ha.admin.access import Writes, check_writable, fits_one_transaction
 from totemd.ha.admin.bequests import Bequest
-from totemd.ha.admin.defining import definition_writes
+from totemd.ha.admin.defining import definition_writes, with_forced_units
 from totemd.ha.admin.differences import ServiceAction, ServiceDifference, ServiceEffect, SettingDifference, digest
 from totemd.ha.admin.handovers import HANDOVERS, Handover, find_handovers, is_wanted, present_units
 from totemd.ha.admin.order import holdup
@@ -26,7 +26,7 @@ from totemd.ha.admin.settings import (
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary, kind_of
+from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, VITAL, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import EXCERPT_LINE, written_settings
 from totemd.ha.settings import BLANK, DEFAULTS, SETTINGS, canonical, settings_of
@@ -153,6 +153,8 @@ class FilePlan:
     def _acknowledged(self, name: str, new: Definition) -> tuple[str, ...]:
         before = self._stored.get(name, BLANK).acknowledged
         warnings = {*self._services[name].acknowledged, *filter(is_momentary, before)}
+        # These come from --force, and not from the file.
+        warnings.update(warning for warning in before if kind_of(warning) == VITAL)
         if UNFENCED_DISK in warnings:
             warnings.remove(UNFENCED_DISK)
             warnings.update(warning for warning in before if kind_of(warning) == MOUNT)
@@ -272,6 +274,8 @@ class FilePlan:
             preview = conclude(self._resumed, name, ordered, answers)
             refusals = preview.refusals or self._objections_to_stop(name, ordered)
             self.previews[name] = replace(preview, refusals=refusals)
+            # With a vital unit, only --force stores the plan.
+            new = with_forced_units(new, answers)
         target = view.placement(name).target if old else 0
         return self._with_bequest(name, definition_writes(view, name, new, self.previews.get(name), target))
 

@@ -43,6 +43,7 @@ from totemd.ha.admin.requests import (
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import (
+    ADDRESS_TAKEN,
     DORMANT,
     DUPLICATE_MAC,
     ESCAPES,
@@ -51,6 +52,7 @@ from totemd.ha.core.model.warning_kinds import (
     STRAY_COPY,
     UNFENCED_DISK,
     UNOBSERVED,
+    VITAL,
     kind_of,
 )
 from totemd.ha.core.placing.balance import is_movable, rebalance
@@ -321,8 +323,9 @@ class Admin:
             if view.has_unfenced_disk(definition):
                 # No node may have reported these yet.
                 current |= definition.disk_warnings
-            # A pin outlasts its node's warning, and is lifted only by name.
+            # A pin outlasts its node's warning, and is lifted only by name. So is an objection.
             pins = set(view.placement(name).eligibility.pins)
+            pins.update(one for one in current if kind_of(one) in (VITAL, ADDRESS_TAKEN))
             current = current | pins if ids else current - pins
             if ids:
                 # A node that was removed from the cluster has no row.

@@ -1,6 +1,6 @@
 """Applies an administrator's settings to a service's definition, and validates the result. No IO."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import product
@@ -21,12 +21,12 @@ from totemd.ha.core.model.signals import lookalikes
 from totemd.ha.core.placing.predecessors import KEPT_UNITS
 from totemd.ha.settings import (
     BLANK,
-    BY_KEY,
     DEFAULTS,
     SETTINGS,
     Kind,
     Setting,
     Settings,
+    new_features,
     settings_of,
     with_values,
 )
@@ -107,23 +107,6 @@ def payloads_beyond(definition: Definition, other: Definition) -> list[PayloadNa
     return [payload for payload in definition.named_payloads if not any(one.covers(payload) for one in others)]
 
 
-def _new_features(old: Definition | None, new: Definition) -> Iterator[Feature]:
-    """Yield what the change introduces."""
-    before = settings_of(old or BLANK)
-    for key, value in settings_of(new).items():
-        if value not in (before[key], DEFAULTS[key]):
-            setting = BY_KEY[key]
-            yield Feature(f"--{setting.option}", setting.since)
-    check = new.resources.check
-    if check != before["check"] and check.lower().startswith("https:"):
-        yield Feature("https checks", Release(0, 3))
-    if new.follow == FOLLOWS_COMMAND and before["follow"] != FOLLOWS_COMMAND:
-        yield Feature("--follow with a command", Release(0, 5))
-    had_following_units = before["follow"] and before["units"]
-    if new.follow and new.resources.units and not had_following_units:
-        yield Feature("--follow with units", Release(0, 5))
-
-
 def _check_named_services(view: View, name: str, new: Definition, setting: Setting, future: View) -> None:
     before, named = (settings_of(one)[setting.key] for one in (view.snapshot.definitions.get(name, BLANK), new))
     if name in named:
@@ -153,7 +136,7 @@ def validate_change(view: View, name: str, new: Definition, future: View | None 
     """
     future = future or view
     old = view.snapshot.definitions.get(name)
-    for feature in _new_features(old, new):
+    for feature in new_features(old, new):
         require(view, feature)
     if len({name, *future.snapshot.definitions}) > EARLIER_SERVICES_MAX:
         require(view, Feature(f"more than {EARLIER_SERVICES_MAX} services", Release(0, 5)))

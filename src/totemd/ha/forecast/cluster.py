@@ -150,8 +150,10 @@ class Cluster:
         return [name for name, one in standings if one.is_wanted and one.can_stop and not one.runs]
 
     def why_held_back(self, name: str, placement: Placement | None = None) -> str:
-        """Say which copies, seen or possible, keep every node from taking the service; empty if none do."""
+        """Say which objection or copies, seen or possible, keep every node from taking the service; or nothing."""
         placement = placement or self.placement(name)
+        for nodeid, objection in placement.sightings.objections.items():
+            return f"{self.label(nodeid)} objects to its imported or restored definition: {printable(objection.text)}"
         nodeids = placement.sightings.strays or placement.sightings.unobserved
         if not nodeids:
             return ""
@@ -196,7 +198,8 @@ class Cluster:
         """Return whether a standby has seen parts of the service on its host."""
         report = placement.sightings.fitness.get(nodeid)
         is_only_suspected = report is not None and report.unobserved
-        return nodeid in placement.sightings.strays and not is_only_suspected
+        sightings = placement.sightings
+        return nodeid in sightings.strays and not (is_only_suspected or nodeid in sightings.objections)
 
     def why_unready(self, placement: Placement, nodeid: NodeId) -> str:
         """Return why a standby cannot be counted on to start a service, or "" if it can."""

@@ -11,6 +11,7 @@ from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.sources.scheduler import Scheduler
+from totemd.ha.runner.vetter import Vetter
 from totemd.ids import NodeId
 from totemd.record import record
 
@@ -37,3 +38,5 @@ class Facilities:
     reports: Callable[[str], Sequence[Fitness]] = lambda _name: ()
     note_ending: Callable[[str, str], object] = lambda _name, _text: None
     """Adds the stop or kill of a container or guest to the history. It does not log, which could hold up a kill."""
+    vetter: Vetter | None = None
+    """Only an unchecked definition needs it."""

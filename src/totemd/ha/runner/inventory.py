@@ -81,6 +81,10 @@ class Subscriber(Protocol):
     def is_stopping(self) -> bool:
         """Whether a stop is under way, or has failed."""
 
+    @property
+    def is_withheld(self) -> bool:
+        """Whether its units must be left as they are, with or without a guard. It gets no scope meanwhile."""
+
     def rescoped(self, scope: Scope) -> None:
         """Take the service's current scope. Its units are guarded, unless it reports a problem."""
 
@@ -159,6 +163,11 @@ class Inventory:
         self._subscribers[name] = subscriber
         # The others' scopes hold until the scan gets to this service, which starts nowhere before that (OWN-12).
         self._ask_again(subscriber.resources.units)
+
+    def admit(self, name: str) -> None:
+        """Take note that a subscriber is no longer withheld."""
+        if name in self._subscribers:
+            self._ask_again(())
 
     def unsubscribe(self, name: str) -> None:
         """Release a service's units."""
@@ -261,6 +270,12 @@ class Inventory:
         proposed = scopes.pop(name)
         return proposed, [text for scope in scopes.values() for text in scope.conflicts if text not in known]
 
+    async def unguarded_members(self, name: str, resources: Resources) -> list[Unit]:
+        """Return the units that a service would take over if it were the only one."""
+        guarded = (await self._guarded()).get(name, set())
+        scopes = await resolve([Request(name, resources, guarded)], self.describe)
+        return [member.unit for unit, member in scopes[name].members.items() if unit not in guarded]
+
     async def describe(self, name: str) -> Unit:
         """Return a unit's configuration, from the cache if possible."""
         await self._pacer.pause_if_busy()
@@ -349,6 +364,7 @@ class Inventory:
         return [
             Request(name, one.resources, guarded.get(name, ()), one.started_units, self._is_ending(name))
             for name, one in ranked
+            if not one.is_withheld
         ]
 
     def _defined_resources(self, name: str) -> Resources | None:

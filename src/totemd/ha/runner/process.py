@@ -57,6 +57,7 @@ from totemd.ha.runner.notes import Notes
 from totemd.ha.runner.pacing import Heap, Pacer
 from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.units import template_of
+from totemd.ha.runner.vetter import Vetter
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.watches.watchdog_watch import WatchdogWatch
 from totemd.ha.runner.workload import SystemdWorkload
@@ -192,6 +193,7 @@ class RunnerProcess:
             self._partner,
             self._reports,
             self._note_ending,
+            Vetter(self._inventory, self._network, self._inquiries.cluster_version, tasks),
         )
         self._files = Follower(
             DEFAULT_SOCKET,

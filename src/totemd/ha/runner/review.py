@@ -130,9 +130,8 @@ async def assess(
         objections.append(f"a container or guest may be active: {error}")
     active.update(handed_over.active)
     dependents = [unit for unit in dependents if unit.name in active]
-    for unit in (*members, *dependents):
-        if vital := unit.vital or (unit.sets_up_network and "the network"):
-            objections.append(f"{vital} would stop, because the cluster would stop {unit.name}")
+    vital = _vital((*members, *dependents))
+    objections += vital.values()
     warnings = {caveat.id: caveat for caveat in caveats(scope, has_watchdog=has_watchdog)}
     warnings |= {caveat.id: caveat for caveat in handed_over.warnings}
     for unit_name in () if has_watchdog else handed_over.escaping:
@@ -170,6 +169,7 @@ async def assess(
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), obstacle),
         is_problem_of_boot=bool(faults) and not (scope.problems or obstacle) and all(one.is_of_qemu for one in faults),
         objections=(*scope.conflicts, *objections),
+        vital_units=tuple(vital),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=as_caveats(warnings.values()),
         units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in managed),
@@ -177,6 +177,24 @@ async def assess(
         dependents=tuple(unit.name for unit in dependents),
         running=not (active - devices).isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
     )
+
+
+def _vital(units: Collection[Unit]) -> dict[str, str]:
+    """Return the objection to each unit that the host needs."""
+    found = {}
+    for unit in units:
+        if role := unit.vital or (unit.sets_up_network and "the network"):
+            found[unit.name] = f"{role} would stop, because the cluster would stop {unit.name}"
+    return found
+
+
+async def vital_units(inventory: Inventory, name: str, definition: Definition) -> dict[str, str]:
+    """Return those objections of `assess`, by unit, for the units that the service lacks so far. Raises OSError."""
+    members = [unit for unit in await inventory.unguarded_members(name, definition.resources) if not unit.is_template]
+    dependents = await _dependents(inventory, members)
+    states = await inventory.systemd.refresh(_vital(dependents))
+    active = [unit for unit in dependents if states.get(unit.name, "inactive") not in ("inactive", "failed")]
+    return _vital((*members, *active))
 
 
 def _unconfirmable(units: Collection[str], definition: Definition, version: ClusterVersion) -> list[str]:

@@ -8,7 +8,7 @@ import trio
 
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Resources, same_resources
-from totemd.ha.core.model.observation import CLEAR, Observation, present
+from totemd.ha.core.model.observation import CLEAR, Observation, combine, present
 from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose
@@ -20,6 +20,7 @@ from totemd.ha.runner.activation.standing_by import Standby
 from totemd.ha.runner.activation.starting import Starter
 from totemd.ha.runner.activation.stopping import Stopper
 from totemd.ha.runner.activation.supervising import Overseer
+from totemd.ha.runner.activation.vetting import Vetting
 from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.monitor import CheckFollower
@@ -64,10 +65,11 @@ class SystemdWorkload:
         """Cancelled to begin the phase of the present state anew."""
 
         parts = Parts(name, leftover.resources or definition.resources, host, leftover)
-        parts.units.supervised.name(definition.named_payloads)
         observer = Observer(self, parts, self._results_changed)
         self._parts = parts
         self._observer = observer
+        self._vetting = Vetting(self, parts, self._vetted)
+        self._name_payloads()
         self.guests = observer.guests
         self.exposed = observer.exposed
         self._stopper = Stopper(parts.presence, parts.systemd, observer.mounts, host.kill, parts.log)
@@ -103,7 +105,10 @@ class SystemdWorkload:
 
     @property
     def observation(self) -> Observation:
-        return self._observer.observation
+        seen = self._observer.observation
+        if conditions := self._vetting.conditions:
+            return combine(seen, Observation(conditions=conditions))
+        return seen
 
     @property
     def exposure(self) -> Exposure:
@@ -142,7 +147,8 @@ class SystemdWorkload:
         if definition.resources != self.definition.resources:
             self._readdresser.wanted = None
         self.definition = definition
-        self._parts.units.supervised.name(definition.named_payloads)
+        self._vetting.update()
+        self._name_payloads()
         self._observer.show()
         self._refresh()
         self.wake()
@@ -222,6 +228,7 @@ class SystemdWorkload:
         assert not self.closed
         self.closed = True
         self._scoped.set()
+        self._vetting.close()
         self._host.inventory.unsubscribe(self._name)
         self._observer.close()
         self._parts.units.follow(Scope())
@@ -245,6 +252,7 @@ class SystemdWorkload:
 
     def note_record(self, record: OwnerRecord | None) -> None:
         """Take the owner record, as the shared files have it."""
+        self._vetting.note_record(record)
         if record is None:
             return
         pinned_by = record.pinned_by if record.pinned_to == self._host.nodeid else ()
@@ -266,7 +274,17 @@ class SystemdWorkload:
     def is_stopping(self) -> bool:
         return self.state in (State.STOPPING, State.BLOCKED)
 
+    @property
+    def is_withheld(self) -> bool:
+        return self._vetting.withholds
+
     def rescoped(self, scope: Scope) -> None:
+        if self._vetting.note_scope():
+            # A look that began without the units says nothing about them.
+            self._phase_scope.cancel()
+        self._follow(scope)
+
+    def _follow(self, scope: Scope) -> None:
         parts = self._parts
         is_new = not self._scoped.is_set() or vars(scope) != vars(parts.units.scope)
         self._scoped.set()
@@ -287,6 +305,16 @@ class SystemdWorkload:
 
     def _changed(self) -> None:
         self._host.changed(self._name)
+
+    def _name_payloads(self) -> None:
+        self._parts.units.supervised.name(() if self.is_withheld else self.definition.named_payloads)
+
+    def _vetted(self) -> None:
+        self._name_payloads()
+        if self.is_withheld:
+            # Without units it counts as stopped, so it can report the objection, and be corrected or removed.
+            self._follow(Scope())
+        self._changed()
 
     def _readdressed(self) -> None:
         self._host.inventory.forget(())
@@ -343,6 +371,7 @@ class SystemdWorkload:
         if state in (State.RUNNING, State.BLOCKED, State.STRAY):
             with SHORTAGES.tolerated():
                 self.started_versions = drivers.started_versions(parts.units.payloads.units)
+        self._vetting.note_look()
         self.state = state
         self.detail = detail[:REASON_LENGTH_MAX]
         if seen is not None:

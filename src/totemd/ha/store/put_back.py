@@ -2,7 +2,8 @@
 
 A definition's file also holds the last move, restart, start or stop, and the runners of all releases obey whatever
 they find there. So the store replaces those fields when anything but a service operation writes the file.
-It also sets the revision, by which the runners tell whether all nodes have looked for the units (OWN-12).
+It also sets the revision, by which the runners tell whether all nodes have looked for the units (OWN-12),
+and marks new units and addresses as unchecked (OWN-44).
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -12,6 +13,7 @@ from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.entry import DIRECTORY, FILE, Names, split
 from totemd.files.core.steps import Put
 from totemd.files.core.tree import Tree
+from totemd.ha.core.model.contradictions import awaits_vetting
 from totemd.ha.core.model.definitions import Definition, Policy, same_resources, validate_name
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import is_momentary
@@ -88,7 +90,14 @@ def content_for(tree: Tree, place: Names, data: bytes) -> bytes:
     policy = _stored(tree, Policy, POLICY) or Policy()
     harmless = without_commands(copy, current, owner, policy)
     harmless = replace(harmless, revision=_revision(tree, name, copy, current, owner))
+    harmless = replace(harmless, is_unchecked=_is_unchecked(copy, current, owner))
     return data if harmless == copy else encode(harmless)
+
+
+def _is_unchecked(copy: Definition, current: Definition | None, owner: OwnerRecord | None) -> bool:
+    if current and current.resources.checksum == copy.resources.checksum:
+        return current.is_unchecked
+    return awaits_vetting(replace(copy, is_unchecked=True), owner)
 
 
 def _revision(tree: Tree, name: str, copy: Definition, current: Definition | None, owner: OwnerRecord | None) -> int:

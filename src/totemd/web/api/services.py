@@ -52,6 +52,7 @@ _INTERNAL: Final = frozenset(
         "manner",
         "discarded_runs",
         "stopped_for_handover",
+        "is_unchecked",
     }
 )
 _CHANGED_ELSEWHERE: Final = {

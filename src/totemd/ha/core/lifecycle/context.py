@@ -14,7 +14,9 @@ from totemd.ha.core.local.following import FollowedCheck
 from totemd.ha.core.local.incidents import Incidents
 from totemd.ha.core.local.local_copy import LocalCopy
 from totemd.ha.core.local.situation import Process, Situation
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, same_resources
+from totemd.ha.core.model.warning_kinds import OBJECTION
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.ports import Stop, Workload
 from totemd.ha.core.timer import Timer
@@ -104,6 +106,11 @@ class Context:
     def is_outdated(self) -> bool:
         """Whether the workload manages other units or addresses than the definition has."""
         return not same_resources(self.copy.workload.resources, self.definition.resources)
+
+    @property
+    def objection(self) -> Condition | None:
+        """What this host holds against an unchecked definition. Its effect is PENDING until it has looked (OWN-44)."""
+        return next((one for one in self.workload.observation.conditions if one.kind == OBJECTION), None)
 
     @property
     def is_blocked(self) -> bool:

@@ -3,7 +3,7 @@
 from totemd.ha.core.lifecycle import blame, promises, waits
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.lifecycle.leaving import Leaving, release
-from totemd.ha.core.lifecycle.readdressing import is_readdressing, may_readdress
+from totemd.ha.core.lifecycle.readdressing import is_on_record, is_readdressing, may_readdress
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ownership.rules import (
@@ -108,7 +108,9 @@ class Operation:
 
     def _may_start(self, situation: Situation) -> bool:
         context = self._context
-        if State.STARTING not in TRANSITIONS[context.state] or context.followed.problem:
+        if State.STARTING not in TRANSITIONS[context.state] or context.followed.problem or context.objection:
+            return False
+        if context.state in INACTIVE and not is_on_record(context):
             return False
         # OWN-14, OWN-22, OWN-28: the record must first tell other nodes not to take over.
         if promises.risks(context).forbid_timed_takeover and context.own_record.terms.mode == AUTOMATIC:

@@ -1,6 +1,7 @@
 """Changes the addresses of a running service without a restart of its units (OWN-43)."""
 
 from totemd.ha.core.lifecycle.context import Context
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import needs_no_restart
 from totemd.ha.core.placing.predecessors import KEPT_UNITS
 from totemd.ha.core.placing.suspension import setup_of
@@ -30,28 +31,37 @@ def _is_free_elsewhere(context: Context) -> bool:
     return context.is_examined and not (context.placement.sightings.strays or context.has_suspect)
 
 
-def _is_on_record(context: Context) -> bool:
-    """Return whether the record would be unexplained if the definition lost the new addresses again (OWN-41)."""
+def is_on_record(context: Context) -> bool:
+    """Return whether the record would be unexplained if the definition lost its new parts again (OWN-41)."""
     stored = context.own_record
-    hides_them = stored.state == State.RUNNING and stored.ran_with.parts != context.definition.resources.checksum
-    return not hides_them and context.ownership.unrecorded_since is None
+    return stored.state != State.RUNNING or stored.ran_with.parts == context.definition.resources.checksum
+
+
+def _objection(context: Context) -> Condition | None:
+    return context.objection or next(iter(context.placement.sightings.objections.values()), None)
 
 
 def may_readdress(context: Context) -> bool:
     """Return whether the owner may make the change now."""
-    return not _adds(context) or (_is_free_elsewhere(context) and _is_on_record(context))
+    is_recorded = is_on_record(context) and context.ownership.unrecorded_since is None
+    return not _adds(context) or (_is_free_elsewhere(context) and is_recorded and not _objection(context))
 
 
 def setup_to_publish(context: Context) -> Setup:
     """Return what a running service has on this node, with the addresses that it is about to get."""
     setup = setup_of(context.workload)
-    if is_readdressing(context) and _adds(context) and context.is_examined:
+    # OWN-44: such a record would end the objection.
+    if is_readdressing(context) and _adds(context) and context.is_examined and not _objection(context):
         return replace(setup, parts=context.definition.resources.checksum)
     return setup
 
 
 def remark(context: Context) -> str:
     """Say what a running service's new addresses wait for, if anything."""
-    if is_readdressing(context) and _adds(context) and not _is_free_elsewhere(context):
+    if not (is_readdressing(context) and _adds(context)):
+        return ""
+    if objection := _objection(context):
+        return f"its new addresses wait, because {objection.text}"
+    if not _is_free_elsewhere(context):
         return "its new addresses wait until the other nodes have ruled out that they have them"
     return ""

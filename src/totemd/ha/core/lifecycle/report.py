@@ -34,8 +34,14 @@ def _is_sole_candidate(context: Context) -> bool:
     return context.is_stopped and context.workload.observation.bars_only_others
 
 
+def _objects(context: Context) -> bool:
+    """Return whether this host leaves the units alone, so that no node may start them (OWN-44)."""
+    objection = context.objection
+    return objection is not None and objection.effect is Effect.BARS
+
+
 def _may_have_copy(context: Context) -> bool:
-    return _is_unobserved(context) or _is_sole_candidate(context) or _awaits_unit(context)
+    return _is_unobserved(context) or _is_sole_candidate(context) or _awaits_unit(context) or _objects(context)
 
 
 def _dormant(context: Context) -> tuple[str, ...]:

@@ -16,6 +16,13 @@ def has_run_with(checksum: int, record: OwnerRecord | None) -> bool:
     return bool(record.ran_on or record.owner.instance)
 
 
+def awaits_vetting(definition: Definition | None, record: OwnerRecord | None) -> bool:
+    """Return whether the runners must look for objections to a definition (OWN-44). Its first run ends that."""
+    if definition is None or not definition.is_unchecked:
+        return False
+    return record is None or record.ran_with.parts != definition.resources.checksum
+
+
 def idle_setting(name: str, definition: Definition) -> str:
     """Return which setting has no effect, or "". That is no reason to wait: a restore that drops a node causes it."""
     if name in definition.apart_from:

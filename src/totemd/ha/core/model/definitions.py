@@ -299,6 +299,8 @@ class Definition:
     """The runs of its guests whose memory an administrator has given up. No later run has the same id."""
     stopped_for_handover: bool = False
     """Whether `service apply` has stopped it only to pass one of its parts on, and has yet to start it again."""
+    is_unchecked: bool = False
+    """Whether its units or addresses have arrived as a file, so that no command has asked the nodes (OWN-44)."""
 
     @property
     def named_payloads(self) -> tuple[PayloadName, ...]:

@@ -137,3 +137,5 @@ class Assessment:
     """The same for a new health check."""
     has_tried_checks: bool = False
     """Whether no trial was left out or cut short. Release 0.5.0 tries only URLs, and never sets this."""
+    vital_units: tuple[str, ...] = ()
+    """The units about which there is an objection because the host needs them."""

@@ -62,6 +62,9 @@ DORMANT: Final = "dormant"
 """The warning about an absent node that may start an unguarded copy at its next boot."""
 LATE_STOP: Final = "late-stop"
 """The warning that an old owner has missed its deadline."""
+# The kinds of warning about a unit that the host needs, and an address that is not free, in an unchecked definition.
+VITAL: Final = "vital"
+ADDRESS_TAKEN: Final = "address-taken"
 UNWATCHED: Final = "unwatched"
 """A source's result has expired."""
 # The kinds that concern a service as a whole, and so are no warnings.
@@ -71,6 +74,8 @@ LEAVING: Final = "leaving"
 NOT_EXAMINED: Final = "not-examined"
 KEPT_UNIT: Final = "kept-unit"
 """A unit of the service has yet to stop here as a part of another one."""
+OBJECTION: Final = "objection"
+"""A node objects to an unchecked definition, or has yet to look at it."""
 PENDING_EDIT: Final = "pending-edit"
 """A guest runs with another definition than its next boot would use."""
 FOLLOWED_CHECK: Final = "followed-check"
@@ -85,4 +90,5 @@ def kind_of(warning: str) -> str:
 
 def is_momentary(warning: str) -> bool:
     """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
-    return kind_of(warning) in (UNOBSERVED, DORMANT, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK)
+    kinds = UNOBSERVED, DORMANT, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK, ADDRESS_TAKEN
+    return kind_of(warning) in kinds

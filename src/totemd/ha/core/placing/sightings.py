@@ -2,11 +2,12 @@
 
 from collections.abc import Iterable, Mapping
 
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.signals import Signal, Signals
 from totemd.ha.core.model.snapshot import Snapshot
-from totemd.ha.core.model.warning_kinds import UNOBSERVED
+from totemd.ha.core.model.warning_kinds import OBJECTION, UNOBSERVED
 from totemd.ids import NodeId
 from totemd.releases import Feature
 
@@ -32,6 +33,8 @@ class Sightings:
 
         The service is not started anywhere until those parts have stopped.
         """
+        self.objections: dict[NodeId, Condition] = {}
+        """Those of them that only object to an unchecked definition, and so have not looked for its units (OWN-44)."""
         self.unobserved: list[NodeId] = []
         """The nodes that cannot rule out such parts. Meanwhile no node takes the service (OWN-33)."""
         self.sole_candidates: list[NodeId] = []
@@ -48,6 +51,10 @@ class Sightings:
             if fitness is not None and fitness.revision == definition.revision:
                 self.fitness[nodeid] = fitness
             self._note_copy(nodeid, fitness, self.signals.get(self.reports[nodeid].instance), definition)
+
+        for nodeid in self.strays:
+            conditions = self.fitness[nodeid].conditions if nodeid in self.fitness else ()
+            self.objections.update((nodeid, one) for one in conditions if one.kind == OBJECTION)
 
     def _note_copy(
         self, nodeid: NodeId, fitness: Fitness | None, signal: Signal | None, definition: Definition
