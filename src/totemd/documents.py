@@ -51,6 +51,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "needs_stop_command",
     "payloads",
     "ran_with",
+    "routes",
     "stall_timeout_s",
     "stopped_for_handover",
     "unfenced_disk",

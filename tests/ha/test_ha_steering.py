@@ -10,9 +10,10 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.core.tree import Rights
-from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.definitions import Definition, Policy, Resources, Route
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
 from totemd.ha.store.steering import only_steers
+from totemd.limits import SERVICES_MAX
 from totemd.ownership.migration import Manner
 from totemd.record import replace
 
@@ -45,7 +46,7 @@ def variations(document):
             bool: [not value],
             str: ["x", "power", "tcp://a:1", "192.0.2.0/24"],
             Manner: ["cancel"],
-            tuple: [[1], ["b"], ["b.service"], ["192.0.2.1/24"], ["docker:b"]],
+            tuple: [[1], ["b"], ["b.service"], ["192.0.2.1/24"], ["docker:b"], [Route("web", 5, 2, 1)]],
         }
         yield from ((key, document | {key: other}) for other in others.get(type(value)) or [value + 1])
     yield "unknown", document | {"unknown": 1}
@@ -61,9 +62,16 @@ def test_only_the_target_and_the_drained_nodes_are_free():
     del moved["is_unchecked"]
     free = {key for key, new in variations(moved) if steers(KEEP, Put(PATH, encode(new), 4))}
     assert free == {"target", "manner"}
-    policy = Policy(drained_live=(2,), drained_save=(3,))
+    policy = Policy(drained_live=(2,), drained_save=(3,), routes=(Route("db", 1, 2, 3),))
     free = {key for key, new in variations(asdict(policy)) if steers(Put(POLICY, encode(new), 3))}
-    assert free == {"drained", "drained_live", "drained_save"}
+    assert free == {"drained", "drained_live", "drained_save", "routes"}
+
+
+def test_a_drain_may_record_a_route_for_each_service_and_nothing_larger():
+    route = Route("web", 5, 1, 2)
+    assert steers(Put(POLICY, encode(Policy(drained=(1,), routes=(route,) * SERVICES_MAX)), 3))
+    for routes in ((route,) * (SERVICES_MAX + 1), (replace(route, name="x" * 64),)):
+        assert not steers(Put(POLICY, encode(Policy(drained=(1,), routes=routes)), 3))
 
 
 def test_no_other_step_passes_beside_a_move():

@@ -107,6 +107,7 @@ def renumbered(items: Iterable[Item], new_ids: Mapping[NodeId, NodeId]) -> list[
                 drained=known(old.drained),
                 drained_live=known(old.drained_live),
                 drained_save=known(old.drained_save),
+                routes=(),
             )
         else:
             allow = known(old.allow) or ((NOBODY,) if old.allow else ())

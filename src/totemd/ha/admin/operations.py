@@ -40,6 +40,7 @@ from totemd.ha.admin.requests import (
     successor,
     why_pending,
 )
+from totemd.ha.admin.routes import routes_after_drain
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import (
@@ -547,12 +548,14 @@ class Admin:
             policy = view.snapshot.policy.with_drains(view.snapshot.policy.drains() | {nodeid: manner})
             if policy == view.snapshot.policy and not requests:
                 return {}
-            for name, destination in _destinations_of_drain(view, forecasts[0]).items():
+            destinations = _destinations_of_drain(view, forecasts[0])
+            for name, destination in destinations.items():
                 moves.check_save(view, name, destination, answers.get(name, {}), manner)
                 plan.append(moves.forecast(view, name, destination, answers.get(name, {}), manner))
             if manner is Manner.LIVE:
                 moves.check_live(plan)
-            return {POLICY: policy, **requests}
+            routes = routes_after_drain(view, nodeid, destinations, requests)
+            return {POLICY: replace(policy, routes=routes), **requests}
 
         changed = self._access.rehearse(decide) if dry_run else bool(self._access.write(decide))
         (forecast,) = forecasts

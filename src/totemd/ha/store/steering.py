@@ -11,7 +11,7 @@ from totemd.files.core.steps import MakeDirectory, Put, Step
 from totemd.files.core.tree import Tree
 from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY, ROOT
-from totemd.limits import REMOVED_NODES_MAX
+from totemd.limits import REMOVED_NODES_MAX, SERVICES_MAX
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import replace
 
@@ -44,9 +44,14 @@ def _steers(tree: Tree, step: Put) -> bool:
         policy = decode(Policy, found.data) if found else Policy()
         wanted = decode(Policy, step.data)
         steered = replace(
-            policy, drained=wanted.drained, drained_live=wanted.drained_live, drained_save=wanted.drained_save
+            policy,
+            drained=wanted.drained,
+            drained_live=wanted.drained_live,
+            drained_save=wanted.drained_save,
+            routes=wanted.routes,
         )
         is_bounded = max(len(wanted.drained), len(wanted.drained_live), len(wanted.drained_save)) <= REMOVED_NODES_MAX
+        is_bounded = is_bounded and len(wanted.routes) <= SERVICES_MAX
         return is_bounded and not policy.maintenance and _is_encoding(step.data, steered)
     if found is None:
         return False

@@ -401,6 +401,20 @@ class Definition:
 
 
 @record
+class Route:
+    """The node that a drain has announced for a service. It holds while the service's `request` stays the same."""
+
+    name: str
+    request: int
+    source: NodeId
+    target: NodeId
+
+    def validate(self) -> None:
+        """Raise InvalidDocument unless the name could be a service's."""
+        validate_name(self.name)
+
+
+@record
 class Policy:
     """The cluster-wide settings for highly available services: maintenance mode, and which nodes are drained."""
 
@@ -410,6 +424,11 @@ class Policy:
     """Those of the drained nodes whose guests leave live or not at all."""
     drained_save: tuple[NodeId, ...] = ()
     """Those whose guests leave by an ordinary stop."""
+    routes: tuple[Route, ...] = ()
+    """Where the services of the drained nodes go. Planned anew, that would depend on which of them stops first."""
+
+    def route_of(self, name: str) -> Route | None:
+        return next((route for route in self.routes if route.name == name), None)
 
     def manner_of(self, nodeid: NodeId) -> Manner:
         """Return how a node was drained; ANY if it is not."""
@@ -426,7 +445,8 @@ class Policy:
         drained = tuple(sorted(drains))
         live = tuple(nodeid for nodeid in drained if drains[nodeid] is Manner.LIVE)
         save = tuple(nodeid for nodeid in drained if drains[nodeid] is Manner.SAVE)
-        return replace(self, drained=drained, drained_live=live, drained_save=save)
+        routes = tuple(route for route in self.routes if route.source in drains)
+        return replace(self, drained=drained, drained_live=live, drained_save=save, routes=routes)
 
 
 @record

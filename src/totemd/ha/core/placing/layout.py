@@ -120,6 +120,9 @@ class Layout:
         if placement.eligibility.last_resorts:
             nodes = _least(nodes, placement.eligibility.last_resorts.__contains__)
             nodes = _least(nodes, placement.eligibility.least_likely.__contains__)
+        # The rules below depend on the other services, and so on which of them have been claimed by now.
+        if placement.drain_target in nodes:
+            return [placement.drain_target]
         roomy = placement.with_room(nodes, self.used_mib)
         nodes = roomy or nodes
         if name in self._partners:
@@ -139,7 +142,7 @@ class Layout:
         """Return a sort key that puts the services first that are hardest to place."""
         placement = self._placements[name]
         choices = len(nodes)
-        if placement.first_choice in nodes:
+        if placement.first_choice in nodes or placement.drain_target in nodes:
             choices = 0
         elif any(nodeid in nodes for nodeid in placement.definition.prefer):
             choices = 1
@@ -150,7 +153,7 @@ class Layout:
 
         A first round finds each node's share, and a second fills the shares node by node. Unlike the first, that
         leaves the other services' nodes as they are when some have been claimed. So runners agree, although each
-        has seen different claims.
+        has seen different claims. That can fail where memory, partners or differing candidates limit the shares.
         """
 
         def best(name: str) -> list[NodeId]:

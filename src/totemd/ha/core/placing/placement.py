@@ -6,7 +6,7 @@ There is no central manager: every node computes the same result from the same s
 from collections.abc import Mapping
 
 from totemd.ha.core.model.conditions import bar_among
-from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import LEAVING
@@ -54,6 +54,8 @@ class Placement:
         """The node that gets the service if it is a candidate, whatever the other rules say; 0 if none."""
         self.is_unplaced = self.standing.needs_node or self._will_be_free(self.standing.host in policy.drained)
         """Whether it needs a node now or soon. The plan must not depend on the order in which services become free."""
+        self.drain_target = self._find_drain_target(name, policy)
+        """The node that the drain of the service's node has announced for it; 0 if none."""
         self.drain_manner = policy.manner_of(self.standing.host)
         self.manner = definition.manner if self.target else self.drain_manner
         """How the administrator wants the guests to leave."""
@@ -72,6 +74,16 @@ class Placement:
         if self.standing.is_requested and self.definition.target in self.eligibility.candidates:
             return self.definition.target
         return 0
+
+    def _find_drain_target(self, name: str, policy: Policy) -> NodeId:
+        record = self.standing.record
+        # A released record still names its last owner, so a route lasts until the next claim.
+        if record is None or record.owner.nodeid not in policy.drained:
+            return 0
+        route = policy.route_of(name)
+        if route is None or (route.source, route.request) != (record.owner.nodeid, self.definition.request):
+            return 0
+        return route.target
 
     def _find_heir(self) -> NodeId:
         record = self.standing.record
