@@ -123,3 +123,15 @@ def test_a_pin_is_acknowledged_only_by_name_and_needs_no_report(monkeypatch):
     monkeypatch.setattr(type(view), "service", lambda *_: service)
     Admin(None, None).acknowledge("db")
     assert not written
+
+
+def test_a_taken_address_is_acknowledged_by_name_although_its_owner_does_not_report_it(monkeypatch):
+    view = view_of(Definition(Resources(addresses=("192.0.2.1/24",)), is_unchecked=True))
+    written = {}
+    monkeypatch.setattr(Access, "write", lambda _, decide, **options: written.update(decide(view)))
+    Admin(None, None).acknowledge("db")
+    assert not written
+    with pytest.raises(Refused):
+        Admin(None, None).acknowledge("db", ["address-taken:192.0.2.2"])
+    Admin(None, None).acknowledge("db", ["address-taken:192.0.2.1"])
+    assert written[f"{DEFINITIONS}/db"].acknowledged == ("address-taken:192.0.2.1",)

@@ -67,6 +67,16 @@ def test_a_dormant_container_bars_a_start_until_the_boot_has_started_its_engine(
     assert supervised.suspicion().is_absent
 
 
+def test_a_systemd_that_does_not_answer_is_no_sign_that_the_boot_is_over(host):
+    async def refuse(_name):
+        raise OSError("no answer")
+
+    engines.DOCKER_PID.unlink()
+    docker_container(host, "always", running=True)
+    host.properties = refuse
+    assert not host.manage(unit_of("docker start web")).suspicion().is_absent
+
+
 def test_a_running_container_is_dormant_whatever_its_last_stop_was(host):
     docker_container(host, "unless-stopped", running=True, stopped_by_hand=True)
     assert report_of(host.manage(unit_of("docker start web"))).dormant == ("docker:web",)

@@ -335,6 +335,9 @@ class Admin:
                 units = {*definition.resources.units, *(unit.name for node in nodes for unit in node.units)}
                 guests = (match[1] for match in map(QEMU_UNIT.fullmatch, units) if match)
                 foreseen = {f"{kind}:{guest}" for guest in guests for kind in (SHARED_DISK, DUPLICATE_MAC)}
+                # An owner whose new addresses wait has no entry in its node's report.
+                ips = definition.resources.exclusive.difference(definition.resources.units)
+                foreseen.update(f"{ADDRESS_TAKEN}:{ip}" for ip in ips if definition.is_unchecked)
                 current |= foreseen.intersection(ids)
             mounts = [one for one in current | before if kind_of(one) == MOUNT]
             named = {each for one in ids for each in (mounts if one == UNFENCED_DISK else [one])}

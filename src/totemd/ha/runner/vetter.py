@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Awaitable, Callable, Collection
+from ipaddress import ip_interface
 from typing import Final
 
 import trio
@@ -52,7 +53,8 @@ class Vetter:
         warnings = [Condition(VITAL, unit, text) for unit, text in vital.items()]
         answers = await self._probe(addresses, definition.resources.interface)
         for address, answer in answers:
-            warnings += (Condition(ADDRESS_TAKEN, address.partition("/")[0], text) for text in answer.objections[:1])
+            ip = str(ip_interface(address).ip)
+            warnings += (Condition(ADDRESS_TAKEN, ip, text) for text in answer.objections[:1])
         if found := in_force(warnings, definition.acknowledged):
             evidence = "; ".join(one.evidence for one in found)[:EVIDENCE_LENGTH_MAX]
             command = shlex.join(["totemctl", "service", "acknowledge", name, *(one.id for one in found)])

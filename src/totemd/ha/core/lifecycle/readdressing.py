@@ -22,6 +22,19 @@ def is_readdressing(context: Context) -> bool:
     return needs_no_restart(workload.resources, context.definition.resources, (unit.name for unit in workload.units))
 
 
+def keeps_former_addresses(context: Context) -> bool:
+    """Return whether the restart for other addresses is put off, because this host objects to them (OWN-44)."""
+    if not (context.is_outdated and context.state in (State.RUNNING, State.PAUSED) and context.objection):
+        return False
+    old = context.workload.resources
+    new = context.definition.resources
+    # The other nodes no longer guard a unit that has left the definition.
+    if (old.units, old.shared) != (new.units, new.shared):
+        return False
+    # Two services that swap their addresses would each wait for the other.
+    return not any(map(context.process.user_of, old.exclusive - new.exclusive))
+
+
 def _adds(context: Context) -> bool:
     return not context.definition.resources.exclusive <= context.workload.resources.exclusive
 
@@ -58,7 +71,7 @@ def setup_to_publish(context: Context) -> Setup:
 
 def remark(context: Context) -> str:
     """Say what a running service's new addresses wait for, if anything."""
-    if not (is_readdressing(context) and _adds(context)):
+    if not (keeps_former_addresses(context) or (is_readdressing(context) and _adds(context))):
         return ""
     if objection := _objection(context):
         return f"its new addresses wait, because {objection.text}"

@@ -31,6 +31,8 @@ class Process:
     migrations: MigrationQueue
     destination: Callable[[str, NodeId], Destination | None]
     """Takes the other arguments of `plan.live_destination`."""
+    user_of: Callable[[str], str]
+    """Returns the service whose definition lists a unit or IP address, or ""."""
 
 
 @record

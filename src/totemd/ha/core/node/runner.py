@@ -62,6 +62,7 @@ class Runner:
             self._rouse,
             MigrationQueue(self.workload_changed),
             self._destination,
+            self._user_of,
         )
         self._host = host
         self._reporter = Reporter(me, host, memory_mib)
@@ -92,6 +93,9 @@ class Runner:
         self._watchdog_s = 0
         self._stake = Stake.NONE
         self._stakes: dict[str, Stake] = {}
+
+    def _user_of(self, part: str) -> str:
+        return self._snapshot.user_of(part) if self._snapshot else ""
 
     def _rouse(self, name: str) -> None:
         if name in self.services and name not in self.awake:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from enum import Enum, auto
+from ipaddress import ip_interface
 from typing import Final, NamedTuple
 
 import trio
@@ -12,6 +13,8 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.warning_kinds import OBJECTION
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
 from totemd.ownership.rules import OwnerRecord
+from totemd.ownership.states import State
+from totemd.record import replace
 
 RETRY_S: Final = 5.0
 
@@ -119,8 +122,7 @@ class Vetting:
         definition = question.definition
         with task:
             while True:
-                own = parts.resources.addresses if self._service.is_active else ()
-                addresses = [one for one in definition.resources.addresses if question.probes and one not in own]
+                addresses = self._lacking(definition.resources) if question.probes else []
                 found = await vetter.examine(parts.name, definition, addresses, with_units=self.withholds)
                 await trio.lowlevel.checkpoint_if_cancelled()
                 self._note_result(question, found)
@@ -128,7 +130,15 @@ class Vetting:
                     return
                 await trio.sleep(RETRY_S)
 
+    def _lacking(self, resources: Resources) -> list[str]:
+        """Return the addresses that the service does not have on this host, with whichever prefix length."""
+        own = self._parts.resources.exclusive if self._service.is_active else set()
+        return [one for one in resources.addresses if str(ip_interface(one).ip) not in own]
+
     def _note_result(self, question: _Question, found: tuple[Condition, ...]) -> None:
+        if found and self._service.state in (State.RUNNING, State.PAUSED):
+            # A mere bar, such as a missing interface, would let the owner give up what works for an unprobed address.
+            found = replace(found[0], kind=OBJECTION), *found[1:]
         self._found = found
         if question.probes and not found:
             self._passed = question.definition.resources
