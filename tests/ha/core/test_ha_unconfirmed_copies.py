@@ -7,7 +7,7 @@ from test_ha_observation import findings, status
 from totemd.documents import encode
 from totemd.ha.core.model.definitions import Policy
 from totemd.ha.core.model.observation import CLEAR, combine, pinned_here, unseen
-from totemd.ha.core.model.paths import OWNERS, POLICY
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ownership.rules import Terms, UnitPayload, reservation
 from totemd.ownership.states import State
@@ -79,6 +79,46 @@ def test_a_start_waits_for_an_absent_node_with_a_dormant_copy(way_out):
     else:
         cluster.change(acknowledged=("dormant:3",))
     assert cluster.run(10) == [1]
+
+
+def return_unexamined(cluster):
+    """Let node 3 boot. Its runner has yet to look at the host."""
+    node = cluster.nodes[3]
+    node.workloads["web"].state = State.UNKNOWN
+    node.restart("second")
+    node.has_runner = True
+    return node
+
+
+@pytest.mark.parametrize("boots", [1, 2])
+def test_the_wait_for_a_returned_node_lasts_until_it_has_looked_for_the_copy(boots):
+    cluster = with_absent_node("docker:web")
+    cluster.change(started=True)
+    for _ in range(boots):
+        cluster.nodes[3].has_runner = False
+        assert cluster.run(10) == []
+        node = return_unexamined(cluster)
+        assert cluster.run(100) == []
+    node.workloads["web"].state = State.STOPPED
+    assert cluster.run(10) == [1]
+
+
+def test_a_returned_node_without_such_a_copy_holds_nothing_up():
+    cluster = with_absent_node()
+    return_unexamined(cluster)
+    cluster.run()
+    cluster.change(started=True)
+    assert cluster.run(100) == [1]
+
+
+def test_a_returned_node_stops_reporting_the_copy_of_a_removed_service():
+    cluster = with_absent_node("docker:web")
+    return_unexamined(cluster)
+    cluster.run()
+    assert cluster.snapshot.fitness[3]["web"].unobserved
+    del cluster.files[f"{DEFINITIONS}/web"]
+    cluster.run()
+    assert "web" not in cluster.snapshot.fitness[3]
 
 
 def test_a_name_gives_the_absent_node_no_guard():
