@@ -35,10 +35,13 @@ def start_stores(replicas: Iterable[Store], installed: Installed) -> None:
         store.start()
 
 
-def stop_all(cluster: LoopbackCluster) -> None:
-    """Crash the stores, and stop the daemons cleanly."""
+def stop_all(cluster: LoopbackCluster, next_version: Installed = PRESENT) -> None:
+    """Stop the daemons cleanly. The stores crash, except before a downgrade, for which the manual requires a stop."""
     for store in cluster.stores:
-        store.kill()
+        if next_version == PRESENT or not store.running:
+            store.kill()
+        else:
+            store.stop_cleanly()
     for node in cluster.nodes:
         node.stop()
 

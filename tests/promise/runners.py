@@ -71,7 +71,7 @@ class Site:
     def restart_all(self, installed: Installed) -> None:
         """Stop all nodes, and only then start them with another version."""
         self.close()
-        stop_all(self.cluster)
+        stop_all(self.cluster, installed)
         start_all(self.cluster, installed)
         self.start_runners(installed)
 

@@ -21,6 +21,9 @@ from runners import released_site
 from kept_answers import Kept
 from managed import check_equal, cluster_with_files, start_all, stop_all, switches
 from totemd.client import open_files
+from totemd.documents import decode
+from totemd.ha.core.model.definitions import Definition
+from totemd.record import replace
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store, settled, ticket
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.places import SLOWNESS, Machine, Namespace, Place, run
@@ -31,6 +34,7 @@ from web_service import web_service
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 LARGE = bytes(range(256)) * 1200
+WEB_DEFINITION = "/totemd-services/definitions/web"
 LIVE_STATE = ("/totemd-services/owners", "/totemd-services/nodes", "/totemd-services/inquiries")
 """What backups leave out."""
 
@@ -112,7 +116,13 @@ def test_a_released_backup_is_restored(cluster: LoopbackCluster, released: Insta
     assert {member["name"]: member["nodeid"] for member in first.members()} == {"hake": 1, "ling": 2}
     assert "token: 1000\n" in second.config.read_text()
     assert "uid: daemon\n" in second.config.read_text()
-    assert tree(second.store) == saved
+    restored = tree(second.store)
+    # The restore only marks the definition for the nodes to check.
+    *attributes, definition = restored.pop(WEB_DEFINITION)
+    *saved_attributes, saved_definition = saved.pop(WEB_DEFINITION)
+    assert attributes == saved_attributes
+    assert decode(Definition, definition) == replace(decode(Definition, saved_definition), is_unchecked=True)
+    assert restored == saved
     assert second.store.status()["limits"]["entries"] == 5000
     with open_files(second.store.socket) as files, files.lock("web") as lock:
         assert lock.token > fencing_token
@@ -142,7 +152,7 @@ def test_leased_files_stay_until_their_lease_ends(cluster: LoopbackCluster, rele
                         check_equal(cluster.stores)
                 before = leases(cluster.stores[1])
                 assert [bool(lease) for lease, _ in before.values()] == [True] * 4
-                stop_all(cluster)
+                stop_all(cluster, new)
 
                 start_all(cluster, new)
                 assert [leases(replica) for replica in cluster.stores] == [before] * 2

@@ -188,7 +188,7 @@ def test_the_other_version_acts_on_the_data(released, direction, namespace, tmp_
         tokens = {role: hosts.ask(hake, f"token create {role} --role {role}")["token"] for role in ("oncall", "admin")}
         tope.store.start()
         check_equal(cluster.stores)
-        stop_all(cluster)
+        stop_all(cluster, new)
 
         start_all(cluster, new)
         hosts.installed = new

@@ -108,7 +108,7 @@ def switch_version(cluster: LoopbackCluster, old: Installed, new: Installed, lab
     stored = entries(cluster.stores[1])
     states, histories = [daemon_state(node) for node in cluster.nodes], [events(node) for node in cluster.nodes]
     assert all(histories)
-    stop_all(cluster)
+    stop_all(cluster, new)
 
     for replica in cluster.stores if old != PRESENT else ():
         number, names = in_database(replica)

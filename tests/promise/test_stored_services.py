@@ -64,7 +64,7 @@ def test_services_and_tokens_open_in_the_other_version(site: Site, released: Ins
         before = site.ask(old, *listings)
         db = before[0]["services"][0]
         assert (db["node"], before[0]["drained"], before[0]["maintenance"]) == ("ling", [3], True)
-        stop_all(cluster)
+        stop_all(cluster, new)
 
         start_all(cluster, new)
         now = site.ask(new, *listings)
@@ -162,7 +162,7 @@ def test_a_witness_remembers_which_node_is_stale(released: Installed, tmp_path_f
             ling.stop()
             with open_files(cluster.stores[0].socket) as files:
                 retry_until("hake writes with the witness's vote", lambda path=path: files.put(path, b"alone"))
-            stop_all(cluster)
+            stop_all(cluster, new)
             before = json.loads(witness.ctl("status", "--json"))
             (record,) = before["clusters"]
             assert {node["name"]: node["current"] for node in record["nodes"]} == {"hake": True, "ling": False}

@@ -76,7 +76,7 @@ def test_imported_and_restored_services_wait_while_a_node_objects(make_site):
     site.shell("n1", "totemctl service remove taken")
     import_definitions(site, "n1", fine={"addresses": ["198.51.100.1/24"]})
     wait_for_state(site, "n1", "fine", "running", "198.51.100.1")
-    assert any(own[0] in site.shell(host, "ip address") for host in site.members)
+    assert any("10.78.0.151/" in site.shell(host, "ip address") for host in site.members)
     wider = json.dumps({"resources": {"addresses": [*own, f"{TAKEN}/24"]}})
     site.shell("n1", "totemctl files put /totemd-services/definitions/fine", wider)
     wait_for_state(site, "n1", "fine", "running", "already in use")
