@@ -21,8 +21,11 @@ from web_service import web_service
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
-KEPT = Kept(free=("reason", "advice", "no_takeover", "problem", "error", "token", "revision", "request"))
-"""Texts for people and serial numbers may differ. States, owners, settings and error codes may not."""
+KEPT = Kept(
+    free=("reason", "advice", "no_takeover", "problem", "error", "token", "revision", "request"), growing=("warnings",)
+)
+"""Texts for people and serial numbers may differ, and warnings may be added. States, owners, settings and error codes
+may not differ."""
 SHAPE = Kept(optional=MEASURED, opaque=("service_runners",))
 """The keys of `service_runners` are random."""
 
