@@ -12,7 +12,7 @@ from totemd.client.errors import Refused
 from totemd.client.versions import cluster_version
 from totemd.errors import printable
 from totemd.files.core import quotas
-from totemd.files.core.entry import DEPTH_MAX, split
+from totemd.files.core.entry import DEPTH_MAX, Names, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.space import SPACE_RULES
 from totemd.files.core.totals import Amount
@@ -86,7 +86,7 @@ def set_file_quota(
     return DirectoryQuota(now, wanted != before)
 
 
-def _check_settable(session: Session, names: quotas.Names) -> None:
+def _check_settable(session: Session, names: Names) -> None:
     path = "/" + "/".join(names)
     if obstacle := quotas.obstacle(names):
         raise CommandError(f"{printable(path)} cannot have a quota: {obstacle}", "invalid")
@@ -96,7 +96,7 @@ def _check_settable(session: Session, names: quotas.Names) -> None:
         raise CommandError(refusal, "not_supported")
 
 
-def _stored(files: Files) -> tuple[int, dict[quotas.Names, Amount]]:
+def _stored(files: Files) -> tuple[int, dict[Names, Amount]]:
     """Return the version of the quotas' file, and the quotas that the replicas find in it."""
     entry = find(files, QUOTAS)
     if entry is None:
@@ -112,7 +112,7 @@ def _stored(files: Files) -> tuple[int, dict[quotas.Names, Amount]]:
     return entry.version, quotas.parse(entry.data or b"")
 
 
-def _store(files: Files, wanted: dict[quotas.Names, Amount], version: int) -> bool:
+def _store(files: Files, wanted: dict[Names, Amount], version: int) -> bool:
     """Replace the file. Return False if it no longer has this version."""
     if len(wanted) > quotas.QUOTAS_MAX:
         raise CommandError(f"at most {quotas.QUOTAS_MAX} directories can have a quota", "full")
@@ -134,7 +134,7 @@ def _store(files: Files, wanted: dict[quotas.Names, Amount], version: int) -> bo
     return True
 
 
-def _usage(files: Files, names: quotas.Names, quota: Amount) -> DirectoryUsage:
+def _usage(files: Files, names: Names, quota: Amount) -> DirectoryUsage:
     path = "/" + "/".join(names)
     try:
         used = files.call(usage(path, 0)).total
