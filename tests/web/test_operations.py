@@ -138,8 +138,9 @@ def test_totemctl_and_the_api_agree(cluster, by_command, row):
 
 
 def one_row_per_operation():
-    """Prefer a row that succeeds, then a quick one."""
-    return {row.operation: row for row in sorted(ROWS, key=lambda row: (not row.refusal, not row.slow))}.values()
+    """Prefer a row that succeeds, then one without a warning, which may change nothing, then a quick one."""
+    ranked = sorted(ROWS, key=lambda row: (not row.refusal, not row.warning, not row.slow))
+    return {row.operation: row for row in ranked}.values()
 
 
 @pytest.mark.slow
