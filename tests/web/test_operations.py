@@ -138,9 +138,12 @@ def test_totemctl_and_the_api_agree(cluster, by_command, row):
 
 
 def one_row_per_operation():
-    """Prefer a row that succeeds, then one without a warning, which may change nothing, then a quick one."""
-    ranked = sorted(ROWS, key=lambda row: (not row.refusal, not row.warning, not row.slow))
-    return {row.operation: row for row in ranked}.values()
+    """Prefer a row that succeeds, then one that is sure to change something, then a quick one."""
+
+    def rank(row):
+        return not row.refusal, "--dry-run" not in (row.command or ""), not row.warning, not row.slow
+
+    return {row.operation: row for row in sorted(ROWS, key=rank)}.values()
 
 
 @pytest.mark.slow
