@@ -197,7 +197,7 @@ DRAINING = [row for row in CHANGES if row.scene.__qualname__.startswith("service
 
 @pytest.mark.slow
 @each_of({row.operation: row for row in (*reversed(CHANGES), *DRAINING)}.values(), gated=False)
-def test_one_action_is_one_entry_that_names_its_object(cluster, row):
+def test_an_action_is_recorded_once_and_names_its_object(cluster, row):
     def entries():
         with blocking.connect(cluster.nodes[row.operation == "shut_down"].socket) as client:
             return {(one.time, one.text) for one in client.history(limit=1000) if f"token {name}" in one.text}
@@ -211,7 +211,11 @@ def test_one_action_is_one_entry_that_names_its_object(cluster, row):
         before = entries()
         assert by_api(cluster, row, values, token).status in (200, 204)
         wait_for("the action is recorded", lambda: entries() - before, 10)
-        ((_, text),) = entries() - before
+        texts = [text for _, text in sorted(entries() - before)]
+    # An action of several commits, such as a stop and then a removal, has an entry for each.
+    assert len(set(texts)) == len(texts), texts
+    assert sum("committed a change" not in text for text in texts) <= 1, texts
+    text = re.sub(r"^node \d+ committed", "", texts[0])
     route = re.sub(r"\{(\w+)\*?\}", r"(?P<\1>.+)", REMOTE[row.operation].route)
     for key, value in re.fullmatch(route, row.request.format_map(values).partition("?")[0]).groupdict().items():
         assert not re.search(r"node \d", text) if key == "nodeid" and value.isdecimal() else value in text, text
