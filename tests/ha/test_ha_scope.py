@@ -5,7 +5,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import trio
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from unit_models import REVERSE, describer, make_unit
 
@@ -54,6 +54,14 @@ def test_a_mere_dependency_that_the_host_starts_is_left_alone(edges):
 
 
 @given(graphs)
+@example(
+    [
+        ("a.service", "Requires", "srv-a.mount"),
+        ("b.service", "Requires", "c.service"),
+        ("srv-a.mount", "PartOf", "c.service"),
+        ("multi-user.target", "Requires", "srv-a.mount"),
+    ]
+)
 def test_two_services_share_no_unit_and_a_common_mount_is_a_conflict(edges):
     first, second = scopes(edges, "a.service", "b.service")
     assert first.members.keys().isdisjoint(second.members)

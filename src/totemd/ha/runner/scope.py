@@ -206,6 +206,8 @@ class _Search:
         self._shared: set[str] = set()
         self._to_attach: deque[Unit] = deque()
         self._to_pull: deque[Unit] = deque()
+        self._left_to_boot: list[tuple[Unit, Unit]] = []
+        """The members and those of their dependencies that the host starts anyway."""
         names[self._scope] = request.name
 
     def reserve(self) -> None:
@@ -283,6 +285,7 @@ class _Search:
                         self._scope.problems.append(f"{unit.load_problem()}, and {member.name} requires it")
                 # A unit stays a member if it is enabled later. Otherwise it would then start on all nodes.
                 elif not self._was_member(unit) and (starter := await self._started_at_boot_by(unit)):
+                    self._left_to_boot.append((member, unit))
                     is_boot_mount = unit.kind == "mount" and not starter.endswith((".service", ".automount"))
                     if not is_boot_mount and (unit.kind == "mount" or (member.is_wrapper and unit.kind != "socket")):
                         self._note_left_alone(unit, f"{member.name} pulls in", f"{starter} starts it")
@@ -346,6 +349,10 @@ class _Search:
         scope, request = self._scope, self._request
         missing = list(filter(None, (self._members[name].unit.load_problem() for name in scope.listed)))
         scope.problems[:0] = missing
+        # A later search may have taken one, whose guard then keeps the boot from starting it.
+        for member, unit in self._left_to_boot:
+            if self._owners.get(unit.name, scope) is not scope:
+                self._note_overlap(member, unit)
         self._put_devices_first()
         self._plan_start()
         # A missing unit no longer tells what it brought with it, and that may still be installed or running.
