@@ -25,7 +25,7 @@ async def host(tmp_path, monkeypatch, nursery):
     monkeypatch.setattr(host_files, "UNITS", tmp_path)
     monkeypatch.setattr(host_files, "CLAIMS", tmp_path / "claims")
     inventory = Inventory(Mock(), pytest.fail)
-    subscriber = Mock(resources=Resources((UNIT,)), revision=1, started_units=())
+    subscriber = Mock(resources=Resources((UNIT,)), revision=1, started_units=(), is_withheld=False)
     host = SimpleNamespace(inventory=inventory, subscriber=subscriber, is_loaded=False, properties={}, ordered=[])
 
     async def describe(name, _guards):
@@ -103,7 +103,9 @@ class Crowd:
 
     def subscribe(self, names):
         for name in names:
-            self.subscribers[name] = Mock(resources=Resources((f"{name}.service",)), revision=1, started_units=())
+            self.subscribers[name] = Mock(
+                resources=Resources((f"{name}.service",)), revision=1, started_units=(), is_withheld=False
+            )
             self.inventory.subscribe(name, self.subscribers[name])
 
     async def early(self):
@@ -324,7 +326,7 @@ async def test_a_renamed_service_has_no_conflict_with_one_that_is_removed_during
         return await describe(name, guards)
 
     host.inventory.systemd.describe = slow_describe
-    renamed = Mock(resources=Resources((UNIT,)), revision=2, started_units=())
+    renamed = Mock(resources=Resources((UNIT,)), revision=2, started_units=(), is_withheld=False)
     host.inventory.subscribe("www", renamed)
     with trio.fail_after(30):
         await is_scanning.wait()
