@@ -1,11 +1,12 @@
-"""Measure what one client's large job, or idle watches, cost the other clients of the shared files (root).
+"""Measure what one client's large job, or idle watches and leases, cost the other clients of the shared files (root).
 
 Each job runs twice on the first of three new nodes. During the first run, a client on each node holds a lock and makes
 small writes. During the second, the third node loses power while it holds a lock and runs a service. The lock's
 failover lasts until a client on the first node has written a file with it, and the service's until that node starts it.
 Each node has the real runner's core, with units that exist only in memory. Exits with 1 if a target is missed.
 
-jobs: remove (rm -r), restore (of a removed tree), flood (writes of 1 MiB), each also as JOB-slow on slow ports; watches
+jobs: remove (rm -r), restore (of a removed tree), flood (writes of 1 MiB), each also as JOB-slow on slow ports;
+watches; leases (the CPU time that held leases cost the stores and the clients)
 """
 
 import multiprocessing
@@ -14,7 +15,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -37,8 +38,11 @@ from totemd_lab.namespaces import NamespaceCluster, TotemdNode
 from totemd_lab.scarcity import Capacity, slow_port
 from totemd_lab.waiting import wait_until
 
-JOBS = [f"{job}{ports}" for job in ("remove", "restore", "flood") for ports in ("", "-slow")] + ["watches"]
+JOBS = [f"{job}{ports}" for job in ("remove", "restore", "flood") for ports in ("", "-slow")] + ["watches", "leases"]
+HOLDERS = ["blocking-1", "blocking-50", "async-1", "async-50"]
+"""The kind and the number of the clients that share the leases."""
 WRITE_TARGET_S, FAILOVER_TARGET_S, WATCHES_TARGET = 0.5, 1.0, 1.1
+LEASES_TARGET_PERCENT = 2.0
 LEASE_S = 3.0
 AFTERMATH_S = 3.0
 """The small writes go on for this long after the job, while the stores update their databases."""
@@ -269,11 +273,60 @@ def measure_watches(node: TotemdNode, count: int) -> bool:
     return ratio <= WATCHES_TARGET
 
 
+def hold_leases(socket: Path, count: int, clients: int, lease_s: float) -> None:
+    """Take leases in the course of a quarter lease, so that they are due at different times, and keep them."""
+    with ExitStack() as stack:
+        holders = [stack.enter_context(open_files(socket)) for _ in range(clients)]
+        for number in range(count):
+            stack.enter_context(holders[number % clients].lease(lease_s))
+            time.sleep(lease_s / 4 / count)
+        time.sleep(PATIENCE_S)
+
+
+async def hold_leases_async(socket: Path, count: int, clients: int, lease_s: float) -> None:
+    async with AsyncExitStack() as stack:
+        holders = [await stack.enter_async_context(open_files_async(socket)) for _ in range(clients)]
+        for number in range(count):
+            await stack.enter_async_context(holders[number % clients].lease(lease_s))
+            await trio.sleep(lease_s / 4 / count)
+        await trio.sleep(PATIENCE_S)
+
+
+def cpu_percent(pids: list[int], seconds: float) -> list[float]:
+    """Return the share of a core that each process uses during the next `seconds`."""
+    before = [proc.cpu_ns(pid) for pid in pids]
+    time.sleep(seconds)
+    return [(proc.cpu_ns(pid) - used) / seconds / 1e7 for pid, used in zip(pids, before, strict=True)]
+
+
+def measure_leases(python: str, count: int, lease_s: float, holders: list[str]) -> bool:
+    """Print the CPU time that leases cost while they are only held. One process has all the clients."""
+    is_met = True
+    for holder in holders:
+        kind, clients = holder.split("-")
+        hold = hold_leases if kind == "blocking" else partial(trio.run, hold_leases_async)
+        with three_stores(python) as lab, open_files(lab.totemds[0].store_socket) as there:
+            node = lab.totemds[0]
+            with running(partial(hold, node.store_socket, count, int(clients), lease_s)) as process:
+                wait_until(lambda: len(there.locks()) == count, PATIENCE_S, 0.5)
+                time.sleep(lease_s / 4)
+                pids = [process.pid, node.pid, *(one.store.pid for one in lab.totemds)]
+                client, daemon, store, *others = cpu_percent(pids, lease_s)
+                held = len(there.locks())
+        print(
+            f"leases: {held} of {count} held, {holder}; % of a core: their store {store:.1f}, "
+            f"its daemon {daemon:.1f}, another store {max(others):.1f}, the clients {client:.1f}",
+            flush=True,
+        )
+        is_met &= held == count and store <= LEASES_TARGET_PERCENT
+    return is_met
+
+
 def main() -> None:
     """Parse the arguments and run the benchmark."""
     parser = parser_for(__doc__, python=True)
     add = partial(parser.add_argument, help="default: %(default)s")
-    add("--jobs", nargs="+", choices=JOBS, default=["remove", "restore", "flood", "flood-slow", "watches"])
+    add("--jobs", nargs="+", choices=JOBS, default=["remove", "restore", "flood", "flood-slow", "watches", "leases"])
     add("--remove-files", type=int, default=200_000)
     add("--restore-files", type=int, default=20_000)
     add("--restore-mib", type=int, default=128)
@@ -281,16 +334,23 @@ def main() -> None:
     add("--flood-seconds", type=float, default=12.0)
     add("--slow-mbit", type=float, default=100.0)
     add("--watches", type=int, default=10_000)
+    add("--leases", type=int, default=1000)
+    add("--lease-seconds", type=float, default=10.0)
+    add("--holders", nargs="+", choices=HOLDERS, default=HOLDERS)
     add("--no-failover", action="store_true", help="run each job only once")
     given = parser.parse_args()
     sizes = Sizes(given.remove_files, given.restore_files, given.restore_mib, given.flood_mib, given.flood_seconds)
     idle_s, missed = {}, []
-    if not given.no_failover and given.jobs != ["watches"]:
+    if not given.no_failover and set(given.jobs) - {"watches", "leases"}:
         with three_stores(given.python) as lab:
             idle_s = failover_s(lab, None)
         for what, seconds in idle_s.items():
             print(f"idle: {what}'s failover {seconds:.2f} s", flush=True)
     for name in given.jobs:
+        if name == "leases":
+            if not measure_leases(given.python, given.leases, given.lease_seconds, given.holders):
+                missed.append(name)
+            continue
         is_met = False
         with three_stores(given.python) as lab:
             try:

@@ -39,6 +39,9 @@ SOCKET_VARIABLE: Final = "TOTEMD_FILES_SOCKET"
 ELECTION_GROUPS: Final = b"totemd-election/"
 """The prefix of the process groups of all elections' candidates."""
 
+EXTENDED_MAX: Final = 50
+"""Maximum number of locks in one `lock_extend`. Even with the longest names, that is a small request."""
+
 TIMEOUT_S: Final = 10.0
 """Default timeout for a write, after which its outcome is reported as unknown."""
 
@@ -798,6 +801,21 @@ def lock_renew(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Reques
     `token` is the fencing token that `lock_acquire` returned.
     """
     return Request("lock_renew", {"name": name, "token": token, "timeout_s": timeout_s}, _token)
+
+
+def lock_extend(locks: Sequence[tuple[str, int]], *, timeout_s: float = TIMEOUT_S) -> Request[tuple[bool, ...]]:
+    """Renew those of `locks`, given by name and fencing token, that the store can renew without the other nodes.
+
+    Return for each whether it was renewed. The others need `lock_renew`. Stores up to 0.5.0 answer "bad_request".
+    """
+
+    def decode(value: object) -> tuple[bool, ...]:
+        extended = _field(value, "extended")
+        if not isinstance(extended, list | tuple) or len(extended) != len(locks):
+            raise ProtocolError(f"malformed reply from totemd-files: expected a result for each of {len(locks)} locks")
+        return tuple(one is True for one in extended)
+
+    return Request("lock_extend", {"locks": [list(lock) for lock in locks], "timeout_s": timeout_s}, decode)
 
 
 def lock_release(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Request[None]:

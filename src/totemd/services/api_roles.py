@@ -79,6 +79,7 @@ RIGHTS: Final = {
     "lock_acquire": Right("operator"),
     "lock_withdraw": Right("operator"),
     "lock_renew": Right("operator"),
+    "lock_extend": Right("operator"),
     "lock_release": Right("operator"),
     "files_old": Right("admin"),
     "files_old_get": Right("admin"),

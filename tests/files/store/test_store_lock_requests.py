@@ -161,8 +161,60 @@ async def test_no_lock_is_granted_or_renewed_while_the_daemon_is_silent(nursery,
     store.presence = Presence(Extensions(LIFE, store.state, Leases(LIFE, print)))
     version = store.state.version
     assert await result(lambda: store.requests.renew(given(token=token), 0)) == "busy"
+    assert await extend(store, [("l", token)]) == "busy"
     assert await store.acquire("other") == "busy"
     assert store.state.version == version
+
+
+async def holding_two(nursery, caller=ROOT_CALLER):
+    """Return a store that may extend two locks, their names and tokens, and the daemon's answers so far."""
+    store, answers = Store(nursery, caller), []
+    extensions = Extensions(LIFE, store.state, Leases(LIFE, print))
+    store.presence = Presence(extensions)
+    store.term = 1
+
+    async def confirm():
+        await trio.sleep(0.1)
+        answers.append(store.term)
+        extensions.confirmed(store.term, [replica.nodeid for replica in store.state.copies.values()])
+
+    store.presence.confirm = confirm
+    locks = [(name, (await store.acquire(name))["token"]) for name in ("alice/a", "alice/b")]
+    answers.clear()
+    return store, locks, answers
+
+
+async def extend(store, locks):
+    return await result(lambda: store.requests.extend(given(locks=locks), 0))
+
+
+async def test_one_answer_of_the_daemon_extends_each_lock_that_is_held(nursery, autojump_clock):
+    store, (first, second), answers = await holding_two(nursery)
+    version, asked_at = store.state.version, trio.current_time()
+    locks = [first, (second[0], first[1]), ("free", 1), second]
+    assert await extend(store, locks) == {"extended": [True, False, False, True]}
+    assert (answers, store.state.version) == ([1], version)
+    assert store.presence.extensions.may_extend(first[0], asked_at + 0.99)
+    assert not store.presence.extensions.may_extend(first[0], asked_at + 1.01)
+
+
+@pytest.mark.parametrize("obstacle", ["no quorum", "new term", "expired", "no daemon", "other user"])
+async def test_locks_are_extended_together_only_if_each_could_be_alone(nursery, autojump_clock, obstacle):
+    store, locks, _ = await holding_two(nursery)
+    store.term = {"no quorum": 0, "new term": 2}.get(obstacle, 1)
+    if obstacle == "expired":
+        await trio.sleep(0.95)
+    elif obstacle == "no daemon":
+        store.presence = None
+    elif obstacle == "other user":
+        store.requests = LockRequests(store, Caller("bob", ()), 2, nursery.start_soon, nullcontext(), LockWaits(store))
+    assert await extend(store, locks) == {"extended": [False, False]}
+
+
+async def test_a_lock_that_is_released_during_a_joint_extension_is_left_out(nursery, autojump_clock):
+    store, locks, _ = await holding_two(nursery, Caller("alice", ()))
+    nursery.start_soon(store.requests.release, given(locks[0][0], token=locks[0][1]), 0)
+    assert await extend(store, locks) == {"extended": [False, True]}
 
 
 @pytest.mark.parametrize("taken", range(5))

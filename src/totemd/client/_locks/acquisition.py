@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from totemd.client import files
 from totemd.client._blocking_connection import BlockingConnection
+from totemd.client._locks.joint import RENEW_SHARE, taking_part, tend
 from totemd.client._locks.keeper import Connect, Job, Keeper, Send, Step, Stopped
 from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S
 from totemd.client.errors import CannotConnect, ConnectionLost, LockLost, Refused, Rejected, TotemdClientError
@@ -33,9 +34,6 @@ WAIT_MAX_S: Final = 1e9
 
 NEW_NAME: Final = "\0"
 """Stands for a new name, for a lease. No lock can have this one."""
-
-RENEW_SHARE: Final = 0.25
-"""The fraction of a lease after which it is renewed."""
 
 
 class Lease:
@@ -172,7 +170,7 @@ class Acquisition:
                 self._error = error
             self.job.notify()
             if self._lease is not None and self._renews:
-                yield from _keep(lease)
+                yield from _keep(self._keeper, lease)
             while not self._has_ended:
                 yield inf
         # After this time the lock has expired, unless the cluster was down.
@@ -271,15 +269,11 @@ def _renew(lease: Lease, timeout_s: float) -> Steps[None]:
         yield pause_s
 
 
-def _keep(lease: Lease) -> Steps[None]:
+def _keep(keeper: Keeper, lease: Lease) -> Steps[None]:
     """Renew `lease` periodically. Return only when it is lost."""
-    with suppress(LockLost):
+    with suppress(LockLost), taking_part(keeper, lease):
         while True:
-            yield renewal_due_s(lease)
+            while due_s := tend(keeper, lease):
+                yield due_s
             lease.check()
             yield from _renew(lease, inf)
-
-
-def renewal_due_s(lease: Lease) -> float:
-    """Return the seconds until `lease` should be renewed."""
-    return max(0.0, lease.left_s - lease.lease_s * (1 - RENEW_SHARE))

@@ -13,7 +13,8 @@ import anyio
 from anyio.lowlevel import checkpoint_if_cancelled, current_token
 
 from totemd.client._background import in_background
-from totemd.client._locks.acquisition import Acquisition, Lease, renewal_due_s
+from totemd.client._locks.acquisition import Acquisition, Lease
+from totemd.client._locks.joint import taking_part, tend
 from totemd.client._locks.keeper import Job, Keeper
 from totemd.client._plans import RELEASE_TIMEOUT_S
 from totemd.client.errors import TotemdClientError
@@ -82,11 +83,10 @@ async def close(keeper: Keeper) -> None:
 
 
 async def _keep(lease: AsyncLease, keeper: Callable[[], Keeper]) -> None:
-    with suppress(TotemdClientError):
+    with suppress(TotemdClientError), taking_part(keeper(), lease):
         while True:
-            while due_s := renewal_due_s(lease):
+            while due_s := tend(keeper(), lease):
                 await anyio.sleep(min(CHECK_INTERVAL_S, due_s))
-            keeper()
             await lease.renew(inf)
 
 

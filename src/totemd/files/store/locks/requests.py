@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from totemd.client.files import ELECTION_GROUPS
+from totemd.client.files import ELECTION_GROUPS, EXTENDED_MAX
 from totemd.files.core.errors import FileError
 from totemd.files.core.extensions import AGAIN_S
 from totemd.files.core.locks import LEASE_MS, LOCKS_MAX
@@ -24,7 +24,7 @@ from totemd.files.store.arguments import (
 from totemd.files.store.locks.waits import LockWaits, Wait
 from totemd.files.store.requests import Answer, Handler, Later, Request
 from totemd.files.store.store import FileStore
-from totemd.ipc.native.arguments import BYTES, Argument, Arguments, integer
+from totemd.ipc.native.arguments import BYTES, Argument, Arguments, Kind, integer
 from totemd.limits import CPG_NAME_MAX
 
 LOCK_FEATURES: Final = "lock_tickets", "candidates"
@@ -296,6 +296,23 @@ class LockRequests(Handler):
         """Handle a client's request to renew a cluster lock, which restarts the lock's expiry timer."""
         return {"token": await self._renew(self._lock_name(given), given["token"], given["timeout_s"])}
 
+    async def extend(self, given: Arguments, ident: int) -> Answer:
+        """Renew those of the given locks that need no operation. One answer of the daemon serves them all."""
+        presence, timeout_s = self._store.presence, given["timeout_s"]
+        if presence is None:
+            return {"extended": [False] * len(given["locks"])}
+        asked_at = trio.current_time()
+        with trio.move_on_after(timeout_s) as waiting:
+            await presence.confirm()
+        if waiting.cancelled_caught:
+            raise FileError("busy", f"cannot extend locks: the daemon did not answer within {timeout_s:g} s")
+        now = trio.current_time()
+        extended = [
+            self._may_use(name) and presence.extensions.extend(name, token, asked_at, now)
+            for name, token in given["locks"]
+        ]
+        return {"extended": extended}
+
     async def release(self, given: Arguments, ident: int) -> Answer:
         """Release a lock."""
         await self._release(self._lock_name(given), given["token"], given["timeout_s"])
@@ -316,6 +333,15 @@ class LockRequests(Handler):
         return {"present": await presence.has_member(given["group"]) and replica.quorate}
 
 
+def _held_locks(value: object) -> list[tuple[str, int]]:
+    if type(value) is not list or not 0 < len(value) <= EXTENDED_MAX:
+        raise ValueError
+    if any(type(pair) is not list or len(pair) != 2 for pair in value):
+        raise ValueError
+    return [(TEXT.convert(name), NUMBER.convert(token)) for name, token in value]
+
+
+_LOCKS: Final = Argument("locks", Kind(f"a list of 1 to {EXTENDED_MAX} pairs of a name and a token", _held_locks))
 _NAME: Final = Argument("name", TEXT)
 _TOKEN: Final = Argument("token", NUMBER)
 _TICKET: Final = integer(TICKET_MIN, NUMBER_MAX)
@@ -331,6 +357,7 @@ LOCK_REQUESTS: Final = (
     ),
     Request("lock_withdraw", (_NAME, Argument("ticket", _TICKET), TIMEOUT), LockRequests.withdraw, waits=True),
     Request("lock_renew", (_NAME, _TOKEN, TIMEOUT), LockRequests.renew, waits=True),
+    Request("lock_extend", (_LOCKS, TIMEOUT), LockRequests.extend, waits=True),
     Request("lock_release", (_NAME, _TOKEN, TIMEOUT), LockRequests.release, waits=True),
 )
 
