@@ -45,7 +45,7 @@ help:
 	@echo "make mutate  check that the basic tests notice 200 random changes to the safety cores; MUTATE_ARGS=--help lists options"
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run,"
 	@echo "             BUSY=20 runs it beside 20 busy processes"
-	@echo "make bench   benchmark compiled totemd against corosync with delay, loss and scarcity (root, 35 minutes); BENCH_ARGS=--help lists options"
+	@echo "make bench   benchmark compiled totemd against corosync with delay, loss and scarcity (root, an hour); PART=latency runs one part; BENCH_ARGS=--help lists options"
 	@echo "             BEFORE=PYTHON or BEFORE=@COMMIT also compares throughput, idle CPU and memory with an earlier build"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
 	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/installation.md)"
@@ -168,12 +168,17 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 compiled: .venv-compiled/installed
 	.venv-compiled/bin/totemctl --version | tee /dev/stderr | grep -q "(compiled)"
 
-# The budget is 35 minutes, less the time that a last stalled step can take.
-MAIN_TABLE := --table main --python .venv-compiled/bin/python --budget 2060 $(if $(BEFORE),--engine before=$(BEFORE)) \
-	--json bench/results/main.json --markdown bench/results/main.md --plots bench/results
+BENCH := PYTHONPATH=tests/lab:bench $(BIN)/python -m totemd_bench
 
+# The report has all parts that were ever saved, each from its latest run.
 bench: $(VENV)/bench-installed $(if $(BENCH_ARGS),,compiled)
-	PYTHONPATH=tests/lab:bench $(BIN)/python -m totemd_bench $(or $(BENCH_ARGS),$(MAIN_TABLE))
+ifdef BENCH_ARGS
+	$(BENCH) $(BENCH_ARGS)
+else
+	$(BENCH) --table main --python .venv-compiled/bin/python $(if $(BEFORE),--engine before=$(BEFORE)) \
+		$(if $(PART),--part $(PART)) --json bench/results/main-$(or $(PART),all).json
+	$(BENCH) --report bench/results/main-*.json --markdown bench/results/main.md --plots bench/results >/dev/null
+endif
 
 man: $(VENV)/installed
 	$(BIN)/python packaging/manuals.py build

@@ -14,7 +14,6 @@ if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 import argparse
-import json
 import os
 import shutil
 import sys
@@ -24,7 +23,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from totemd_bench import plots, record, report, tables
+from totemd_bench import parts, plots, record, report, subjects, tables
 from totemd_bench.plan import (
     BASELINE,
     BIG,
@@ -56,9 +55,15 @@ workloads (each is a group of test cases, called cells, which can also be select
 {chr(10).join(f"  {work:12}{', '.join(cell.name for cell in CELLS.values() if cell.work == work)}" for work in WORKS)}
 
 tables (a client sleeps on every node; Poisson arrivals, 32 B to 1 kB, two groups):
-  --table main    a managed cluster and totemd on encrypted knet, against corosync on knet (aes256, sha256): latency
-                  with delay and loss, slow ports, CPU quotas, failover and costs; at most 35 minutes, the most
-                  important rows first. A p99 needs 2000 messages. --engine before=... adds that build to the costs
+  --table main    against corosync on knet (aes256, sha256), with default settings: totemd with the same file, where
+                  the token orders (knet), and a managed cluster. The subject sequencer adds `direct_token: yes` to that
+                  file. A p99 needs 2000 messages. --engine before=... adds that build to the first three parts.
+                  Its parts, with their minutes without and with that build:
+                    latency     3, 8 and 10 nodes, with delay and loss   12, 19
+                    latency-32  32 nodes                                 11, 17
+                    throughput  and idle costs, 3 and 32 nodes           9, 15
+                    failover    a lost host, under three sets of timers  14
+                    scarce      slow ports and CPU quotas                4
   --table cost    throughput, idle CPU and memory of the builds given with --engine; 80 s for each build
   --table udp     totemd against corosync, both on unencrypted udp; about 4 minutes
 
@@ -68,11 +73,18 @@ networks:
   port/SPEEDmbit/QUEUEk: one node sends messages of 1 MB at once, and the last node's port has that speed and queue.
   state/SPEEDmbit/QUEUEk: every node sends 2 MB at once, and all ports are slow.
 
+timers:
+  fail-off/coefficient-125 gives all daemons `token_coefficient: 125`. fail-off/1s gives corosync's file `token: 1000`
+  and `token_coefficient: 0`, and a managed cluster `silence: 1000`. The other failures and quota take these too.
+
 examples:
+  ... --table main --part latency --json latency.json    one part
+  ... --report latency.json failover.json --markdown report.md
+                                                         one report of several parts
   ... --table main --subjects managed --nodes 8 --work all-100/2ms/0.1%
                                                          one cell; --engine, given twice, compares two builds
   ... --table main --subjects managed --nodes 64 --work form,all-100,fail-kill,fail-off
-  ... --table main --nodes 4 --work port/5mbit/1024k,quota
+  ... --table main --nodes 4 --work port/5mbit/1024k,quota/1s
                                                          a slow port, and a split under CPU quotas
   ... --table cost --engine old=/opt/old/bin/python --engine new=.venv-compiled/bin/python
   make bench BENCH_ARGS=--quick
@@ -123,12 +135,14 @@ def _parser() -> argparse.ArgumentParser:
     )
     plain = Options()
     what = parser.add_argument_group("what is measured")
-    what.add_argument("--table", choices=tables.SUBJECTS, help="run a table (see below); other options narrow it")
+    what.add_argument("--table", choices=subjects.SUBJECTS, help="run a table (see below); other options narrow it")
     what.add_argument(
         "--subjects",
         metavar="S,S",
-        help="columns of the table; " + "; ".join(f"{k}: {','.join(v)}" for k, v in tables.SUBJECTS.items()),
+        help="columns of the table (default: all but sequencer); "
+        + "; ".join(f"{table}: {','.join(names)}" for table, names in subjects.SUBJECTS.items()),
     )
+    what.add_argument("--part", type=_parts, default=(), metavar="P,P", help="parts of the main table (default: all)")
     what.add_argument("--nodes", type=_numbers, metavar="N,N", help=f"default {','.join(map(str, plain.nodes))}")
     what.add_argument(
         "--work",
@@ -194,7 +208,7 @@ def _parser() -> argparse.ArgumentParser:
         type=int,
         dest="silence_ms",
         metavar="MS",
-        help="totem.silence (default: 1000 for --work detect and the main and cost tables, otherwise totemd's own)",
+        help="totem.silence (default: 1000 for --work detect and the cost table, otherwise totemd's own)",
     )
     how.add_argument(
         "--transport",
@@ -227,7 +241,13 @@ def _parser() -> argparse.ArgumentParser:
         help=f'write the tables, between "{report.BEGIN}" and the end marker if the file has them; '
         'the markers of --table are named "benchmark main" and so on, and it is written after each step',
     )
-    out.add_argument("--report", type=Path, metavar="FILE", help="show this earlier run instead of measuring")
+    out.add_argument(
+        "--report",
+        type=Path,
+        nargs="+",
+        metavar="FILE",
+        help="show earlier runs as one instead of measuring; a measurement that several have comes from the latest",
+    )
     return parser
 
 
@@ -250,6 +270,13 @@ def _names(text: str) -> tuple[str, ...]:
     if unknown := set(names) - set(WORKS) - set(CELLS):
         raise argparse.ArgumentTypeError(f"no work or cell {', '.join(sorted(unknown))}")
     return names
+
+
+def _parts(text: str) -> list[str]:
+    names = text.split(",")
+    if unknown := set(names) - set(parts.PARTS):
+        raise argparse.ArgumentTypeError(f"no part {', '.join(sorted(unknown))}; there are {', '.join(parts.PARTS)}")
+    return [name for name in parts.PARTS if name in names]
 
 
 def _priority(text: str) -> int:
@@ -278,9 +305,9 @@ def engines(arguments: argparse.Namespace) -> list[Engine]:
     if len({engine.label for engine in found}) != len(found):
         raise ValueError("every engine needs a label of its own")
     if arguments.table:
-        subjects = arguments.subjects.split(",") if arguments.subjects else tables.SUBJECTS[arguments.table]
-        subjects = [name for name in subjects if name != BASELINE or not arguments.without_corosync]
-        return tables.engines(arguments.table, subjects, [engine for engine in found if engine.python])
+        names = arguments.subjects.split(",") if arguments.subjects else subjects.usual(arguments.table)
+        names = [name for name in names if name != BASELINE or not arguments.without_corosync]
+        return subjects.engines(arguments.table, names, [engine for engine in found if engine.python])
     if arguments.subjects:
         raise ValueError("--subjects needs --table")
     return found
@@ -289,12 +316,18 @@ def engines(arguments: argparse.Namespace) -> list[Engine]:
 def options_of(arguments: argparse.Namespace) -> Options:
     """Build the options from the command line. Raises ValueError."""
     values: dict[str, Any] = dict(QUICK) if arguments.quick else {}
+    if arguments.part and (arguments.table != "main" or arguments.cells or arguments.quick):
+        raise ValueError("--part needs --table main, without --work and --quick")
     if arguments.table:
         if arguments.transport:
             raise ValueError("--table cannot be combined with --transport")
         cells_given = arguments.cells is not None
         values = tables.defaults(
-            arguments.table, quick=arguments.quick, cells_given=cells_given, rounds=arguments.rounds
+            arguments.table,
+            quick=arguments.quick,
+            cells_given=cells_given,
+            rounds=arguments.rounds,
+            part_names=arguments.part,
         )
     elif arguments.cells and all(cell in choose([DETECT]) for cell in arguments.cells):
         values = dict(DETECTING_QUICK if arguments.quick else DETECTING)
@@ -307,7 +340,7 @@ def options_of(arguments: argparse.Namespace) -> Options:
     values.setdefault("client_priority", 1 if arguments.scheduling == "rr" else 0)
     options = Options(**values)
     counts = options.rounds, options.failures, options.tries, options.baseline_tries
-    if options.parts and (unknown := set(options.nodes) - {part.nodes for part in options.parts}):
+    if options.lineups and (unknown := set(options.nodes) - {lineup.nodes for lineup in options.lineups}):
         raise ValueError(f"the table has no ring of {min(unknown)} nodes: select cells for it with --work")
     if "python" in options.clients and any(cell.mixed for cell in options.cells):
         raise ValueError("the python client cannot send mixed traffic: use libcpg or native")
@@ -351,7 +384,7 @@ def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -
     if arguments.plots:
         try:
             if table:
-                files = plots.draw_table(results, arguments.plots)
+                files = plots.draw_table(tables.current_builds(results, table), arguments.plots)
             else:
                 files = plots.draw(results, arguments.plots, "\n".join(about))
             print("pictures:", *files)
@@ -359,14 +392,22 @@ def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -
             print("no pictures: they need matplotlib (pip install 'totemd[bench]')", file=sys.stderr)
 
 
+def _show_earlier(arguments: argparse.Namespace) -> int:
+    try:
+        run = record.merged([record.read(file) for file in arguments.report])
+        show(record.from_json(run), run, arguments)
+    except (OSError, ValueError) as error:
+        print(f"totemd_bench: {error}", file=sys.stderr)
+        return EXIT_FAILED
+    return EXIT_OK
+
+
 def main(words: Sequence[str] | None = None) -> int:
     """Run the benchmark and return the exit status."""
     parser = _parser()
     arguments = parser.parse_args(words)
     if arguments.report:
-        run = json.loads(arguments.report.read_text())
-        show(record.from_json(run), run, arguments)
-        return EXIT_OK
+        return _show_earlier(arguments)
     try:
         options = options_of(arguments)
     except ValueError as error:

@@ -12,12 +12,12 @@ from typing import Final, NamedTuple, TypeAlias
 
 from totemd_bench.changes import SETTLE_S, bound_s
 from totemd_bench.figures import Figures
-from totemd_bench.plan import Cell, Options
+from totemd_bench.plan import Cell, Options, token_s
 from totemd_bench.stage import Ring, require
 from totemd_bench.watch import View, Watchers, last_ns
-from totemd_lab import proc
+from totemd_lab import native, proc
 from totemd_lab.faults import deaf_to, unplugged
-from totemd_lab.namespaces import STAGGER_S, CorosyncNode, NamespaceNode
+from totemd_lab.namespaces import STAGGER_S, CorosyncNode, NamespaceNode, TotemdNode
 from totemd_lab.places import Process
 
 PULSE_S: Final = 0.05
@@ -141,7 +141,7 @@ def rings_for_nothing(views: Mapping[int, Sequence[View]]) -> int:
 def victims_of(cell: Cell, nodes: Sequence[NamespaceNode], number: int) -> list[NamespaceNode]:
     """Choose the nodes for failure `number` (from 0): in turn the last node, the representative, its successor."""
     first = (-1, 0, 1)[number % 3]
-    return [nodes[first], nodes[first - 1]] if cell.name == "fail-two" else [nodes[first]]
+    return [nodes[first], nodes[first - 1]] if cell.base_name == "fail-two" else [nodes[first]]
 
 
 def kill_all_of(node: NamespaceNode) -> None:
@@ -156,11 +156,11 @@ def kill_all_of(node: NamespaceNode) -> None:
 
 def fail(ring: Ring, cell: Cell, victims: Sequence[NamespaceNode], cables: ExitStack) -> None:
     """Inject the cell's kind of failure into `victims`. Closing `cables` plugs them in again."""
-    if cell.name == "fail-off":
+    if cell.base_name == "fail-off":
         for node in victims:
             cables.enter_context(unplugged(ring, node))
     for node in victims:
-        if cell.name in ("fail-group", "fail-off"):
+        if cell.base_name in ("fail-group", "fail-off"):
             kill_all_of(node)
         else:
             node.signal(signal.SIGKILL)
@@ -179,6 +179,7 @@ def failure(ring: Ring, options: Options, cell: Cell, number: int) -> Figures:
     ):
         watchers.wait(everyone, FLOW_S)
         pulses.wait_after(0)
+        in_force = _timeout_in_force(ring, others[0])
         # Randomize the token's position.
         time.sleep(SETTLE_S + random.random())
         begin = time.monotonic_ns()
@@ -192,12 +193,22 @@ def failure(ring: Ring, options: Options, cell: Cell, number: int) -> Figures:
         for node in victims:
             watchers.add(node)
         watchers.wait(everyone, bound_s(options, len(everyone)))
-    return {
+    return in_force | {
         "detected": (end - begin) / 1e9,
         "stood": max(longest_silence_ns(ones, begin) for ones in deliveries.values()) / 1e9,
         "evicted": float(threw_out(views, rest)),
         "for_nothing": float(rings_for_nothing(views)),
     }
+
+
+def _timeout_in_force(ring: Ring, node: NamespaceNode) -> Figures:
+    """Ask totemd for its failure timeout, because its default depends on the host. Empty if it does not say."""
+    if not isinstance(node, TotemdNode):
+        return {"timeout": token_s(ring.options, len(ring.nodes))}
+    status = native.status(node.socket) or {}
+    timeout = status.get("failure_timeout") or {}
+    seconds = timeout.get("ring_seconds")
+    return {"timeout": seconds} if seconds else {}
 
 
 def _start_again(ring: Ring, nodes: Iterable[NamespaceNode]) -> None:

@@ -53,6 +53,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "pss": Kind("proportional memory", "MiB"),
     "peak": Kind("peak of resident memory", "MiB"),
     "packets": Kind("packets that a node sends", "1/s"),
+    "timeout": Kind("failure timeout", "s"),
     "detected": Kind("until all others are in a ring, p50", "s"),
     "stood": Kind("messages stood still", "s"),
     "evicted": Kind("failures that threw out a healthy node", ""),

@@ -31,6 +31,13 @@ class Engine:
     """A commit of this repository to run instead of the totemd installed for the interpreter."""
     setup: str = ""
     """MANAGED, "knet" (aes256, sha256) or "udp" (unencrypted); empty: `cipher` and the options decide."""
+    direct_token: str = ""
+    """The value of totem.direct_token; empty: not written."""
+
+    @property
+    def is_earlier(self) -> bool:
+        """Whether this is a table's earlier build."""
+        return self.label.endswith(f":{BEFORE}")
 
 
 CIPHERS: Final = ("aes128", "aes192", "aes256", "chacha20")
@@ -64,6 +71,30 @@ class Network:
 
 
 IDEAL: Final = Network()
+
+
+@dataclass(frozen=True)
+class Timers:
+    """The timers that a ring's file sets. None: not written."""
+
+    token_ms: int | None = None
+    coefficient_ms: int | None = None
+    silence_ms: int | None = None
+
+
+@dataclass(frozen=True)
+class Tuning:
+    """Timers that are comparable between corosync's file and a managed cluster."""
+
+    title: str
+    plain: Timers
+    managed: Timers
+
+
+TUNINGS: Final = {
+    "coefficient-125": Tuning("Proxmox's coefficient", Timers(coefficient_ms=125), Timers(coefficient_ms=125)),
+    "1s": Tuning("timeout of 1 s", Timers(token_ms=1000, coefficient_ms=0), Timers(silence_ms=1000)),
+}
 
 HOPS_DELAY_MS: Final = 8.0
 """From this delay on, latency is mostly the network's, and is also given in hops."""
@@ -116,10 +147,12 @@ class Cell:
     """If set, each sender sends this many messages at once, and nothing else."""
     capacity: Capacity | None = None
     """The capacity of all ports if every node sends, and otherwise of one receiver's."""
+    tuning: Tuning | None = None
+    """If set, the cell needs a ring with these timers."""
 
     @property
     def base_name(self) -> str:
-        """The name without the network or the ports."""
+        """The name without the network, the ports or the tuning."""
         return self.name.partition("/")[0]
 
     def on(self, network: Network) -> "Cell":
@@ -180,7 +213,7 @@ ETCD: Final = Engine("etcd")
 """The baseline for the shared files workload."""
 
 BEFORE: Final = "before"
-"""The label of an earlier build: a second baseline for the shared files, and for the costs in the main table."""
+"""The label of an earlier build: a second baseline for the shared files, and for the tables."""
 
 BIG: Final = 1_000_000
 """Bytes. A round number below the 1047552 that cpg_max_atomic_msgsize_get gives, so libcpg does not split it."""
@@ -291,6 +324,9 @@ NETWORK_CELL: Final = re.compile(r"([\w-]+)/(\d{1,2}(?:\.\d{1,3})?)ms(?:/(\d{1,2
 PORT_CELL: Final = re.compile(r"(port|state)/([1-9]\d{0,3}|0\.[1-9])mbit/([1-9]\d{1,4})k")
 """A burst through slow ports: WORK/SPEEDmbit/QUEUEk."""
 
+TUNABLE: Final = (*(name for name in CELLS if name.startswith("fail-")), QUOTA)
+"""The cells that can be given one of TUNINGS, as in fail-off/1s."""
+
 ON_NETWORK: Final = tuple(
     name for name, cell in CELLS.items() if cell.mixed or cell.work in ("latency", "rate", "throughput", "all")
 )
@@ -301,7 +337,13 @@ def cell_named(name: str) -> Cell:
     """Return a predefined or custom cell ("512@2000", "all:512@0", "all-100/2ms/0.1%"). Raises ValueError."""
     if name in CELLS:
         return CELLS[name]
-    if name.partition("/")[0] in BURSTS:
+    base, _, suffix = name.partition("/")
+    if base in TUNABLE:
+        if suffix not in TUNINGS:
+            raise ValueError(f"{name} is not like {' or '.join(f'{base}/{known}' for known in TUNINGS)}")
+        tuning = TUNINGS[suffix]
+        return replace(CELLS[base], name=name, title=f"{CELLS[base].title}, {tuning.title}", tuning=tuning)
+    if base in BURSTS:
         if (found := PORT_CELL.fullmatch(name)) is None:
             raise ValueError(f"{name} is not like port/10mbit/1024k or state/100mbit/256k")
         return BURSTS[found[1]].behind(Capacity(float(found[2]), int(found[3])))
@@ -338,27 +380,23 @@ def _position(cell: Cell) -> tuple[int, float, float, int]:
     own = names.index(cell.base_name) if cell.base_name in names else names.index("idle") + 1
     if cell.capacity is not None:
         return own, cell.capacity.mbit_per_s, cell.capacity.queue_kib, own
+    if cell.tuning is not None:
+        return own, 1 + list(TUNINGS.values()).index(cell.tuning), 0, own
     group = names.index("one-100") if cell.mixed and cell.rate_per_s else own
     return group, cell.network.loss_percent, cell.network.delay_ms, own
 
 
 @dataclass(frozen=True)
-class Part:
-    """A ring that a table plans for some of its engines."""
+class Lineup:
+    """The steps that a table plans for one ring of each engine."""
 
     nodes: int
     cells: Sequence[str]
     """In this order. A cell that is named again gets another round."""
-    current: bool = True
-    """Whether the builds under test take part."""
-    baseline: bool = True
-    before: bool = False
-
-    def includes(self, engine: Engine) -> bool:
-        """Whether the engine gets such a ring."""
-        if not engine.python:
-            return self.baseline
-        return self.before if engine.label.endswith(f":{BEFORE}") else self.current
+    round: int = 0
+    """Decides which engine goes first."""
+    before: bool = True
+    """Whether the earlier build takes part."""
 
 
 @dataclass(frozen=True)
@@ -399,6 +437,8 @@ class Options:
     """
     token_ms: int | None = None
     """A fixed token timeout; None: corosync's default, which grows with the nodes."""
+    coefficient_ms: int | None = None
+    """totem.token_coefficient; None: 0 with `token_ms`, and otherwise corosync's default."""
     silence_ms: int | None = None
     """totem.silence; None: totemd's default, which is longer in virtual machines."""
     transport: str = "udp"
@@ -408,12 +448,28 @@ class Options:
     """Time limit for the run; steps that would exceed it are skipped."""
     table: str = ""
     """The name given to --table."""
-    parts: Sequence[Part] = ()
+    lineups: Sequence[Lineup] = ()
     """If given, these rings run, instead of every cell at every size."""
 
     def sending_s(self, step: "Step") -> float:
         """Return how long the step's clients send."""
         return step.cell.seconds(self.seconds, self.samples)
+
+    def timers(self, tuning: Tuning | None = None, *, managed: bool = False) -> Timers:
+        """Return a ring's timers. A cell's tuning replaces those of the options."""
+        if tuning is not None:
+            return tuning.managed if managed else tuning.plain
+        coefficient_ms = self.coefficient_ms
+        if coefficient_ms is None and self.token_ms is not None:
+            coefficient_ms = 0
+        return Timers(self.token_ms, coefficient_ms, self.silence_ms)
+
+    def of_ring(self, task: "Task") -> "Options":
+        """Return the options with the timers of the task's ring."""
+        timers = self.timers(task.steps[0].cell.tuning, managed=task.engine.setup == MANAGED)
+        return replace(
+            self, token_ms=timers.token_ms, coefficient_ms=timers.coefficient_ms, silence_ms=timers.silence_ms
+        )
 
 
 QUICK: Final = {
@@ -487,7 +543,7 @@ def why_skipped(cell: Cell, nodes: int, links: int = 1) -> str | None:
 def skipped(options: Options) -> list[str]:
     """List the requested cells that are skipped, with the reasons."""
     found = []
-    for nodes in () if options.parts else options.nodes:
+    for nodes in () if options.lineups else options.nodes:
         reasons: dict[str, list[str]] = {}
         for cell in options.cells:
             if (reason := why_skipped(cell, nodes, options.links)) is not None:
@@ -538,32 +594,41 @@ def in_turn(engines: Sequence[Engine], number: int) -> list[Engine]:
 def schedule(options: Options) -> list[Task]:
     """Order all tasks by round, then by ring size, alternating the engines.
 
-    Cold starts follow the first round, so that every cell has a result early. A table's parts keep their own order.
+    Cold starts follow the first round, so that every cell has a result early. A table's lineups keep their own order.
     """
-    if options.parts:
-        return [task for part in options.parts if part.nodes in options.nodes for task in _tasks_of(options, part)]
+    if options.lineups:
+        chosen = [lineup for lineup in options.lineups if lineup.nodes in options.nodes]
+        return [task for lineup in chosen for task in _tasks_of(options, lineup)]
     tasks = _round(options, 0) + _starts(options)
     for number in range(1, options.rounds):
         tasks += _round(options, number)
     return tasks
 
 
-def _tasks_of(options: Options, part: Part) -> list[Task]:
-    cells = [cell_named(name) for name in part.cells]
-    return [
-        Task(part.nodes, engine, 0, [step for cell in cells for step in _steps(options, engine, cell)])
-        for engine in options.engines
-        if part.includes(engine)
-    ]
+def _tasks_of(options: Options, lineup: Lineup) -> list[Task]:
+    cells = [cell_named(name) for name in lineup.cells]
+    tasks = []
+    for engine in in_turn(options.engines, lineup.round):
+        if lineup.before or not engine.is_earlier:
+            steps = [step for cell in cells for step in _steps(options, engine, cell)]
+            tasks += _rings_for(lineup.nodes, engine, lineup.round, steps)
+    return tasks
 
 
 def _round(options: Options, number: int) -> list[Task]:
     tasks = []
     for nodes in options.nodes:
         for engine in in_turn(options.engines, number):
-            if steps := steps_of(options, nodes, engine, number):
-                tasks.append(Task(nodes, engine, number, steps))
+            tasks += _rings_for(nodes, engine, number, steps_of(options, nodes, engine, number))
     return tasks
+
+
+def _rings_for(nodes: int, engine: Engine, number: int, steps: Sequence[Step]) -> list[Task]:
+    """Give the steps of each tuning a ring of their own."""
+    by_tuning: dict[Tuning | None, list[Step]] = {}
+    for step in steps:
+        by_tuning.setdefault(step.cell.tuning, []).append(step)
+    return [Task(nodes, engine, number, alike) for alike in by_tuning.values()]
 
 
 def _starts(options: Options) -> list[Task]:
@@ -581,17 +646,19 @@ def _starts(options: Options) -> list[Task]:
 
 def token_s(options: Options, nodes: int) -> float:
     """The token timeout of a ring."""
-    if options.token_ms is not None:
-        return options.token_ms / 1000
-    return 3.0 + 0.65 * max(0, nodes - 2)
+    timers = options.timers()
+    token_ms = 3000 if timers.token_ms is None else timers.token_ms
+    coefficient_ms = 650 if timers.coefficient_ms is None else timers.coefficient_ms
+    return (token_ms + coefficient_ms * max(0, nodes - 2)) / 1000
 
 
 def expected_step_s(options: Options, task: Task, step: Step) -> float:
     """Estimate how long a step takes, without the wait for a ring's age."""
     cell, nodes = step.cell, task.nodes
+    options = options.of_ring(task)
     if cell.name in ("form", "memory"):
         return 0.0
-    if cell.name == QUOTA:
+    if cell.base_name == QUOTA:
         return 25.0
     if cell.capacity is not None:
         return 1.5 * cell.transfer_s(nodes) + 2.0
@@ -607,6 +674,8 @@ def expected_step_s(options: Options, task: Task, step: Step) -> float:
         return options.cut_s + token_s(options, nodes) + 3.0
     if cell.work == DETECT and task.engine.python and options.silence_ms:
         return 2.2 * options.silence_ms / 1000 + 4.0 + 0.1 * nodes
+    if cell.work == DETECT and task.engine.setup == MANAGED:
+        return 10.0 + 0.1 * nodes
     if cell.work == DETECT:
         return 2.2 * token_s(options, nodes) + 4.0 + 0.1 * nodes
     if cell.name == "kill":

@@ -1,11 +1,13 @@
 """Plots of latency and throughput by ring size."""
 
 import math
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from totemd_bench.figures import KINDS, medians
 from totemd_bench.plan import CELLS, LIBCPG, Cell, choose
+from totemd_bench.subjects import CAPTIONS
 from totemd_bench.suite import Key, Results
 
 LATENCY: Final = (
@@ -67,9 +69,12 @@ def draw_table(results: Results, directory: Path) -> list[Path]:
     columns = min(3, len(cells))
     lines = math.ceil(len(cells) / columns)
     canvas = Figure(figsize=(4.5 * columns, 0.6 + 2.5 * lines), layout="constrained")
+    names = {cell.name for cell in cells}
+    engines = list(dict.fromkeys(key.engine for key in results.rounds if key.cell in names))
     for number, cell in enumerate(cells, 1):
-        _latency_panel(canvas.add_subplot(lines, columns, number), results, cell)
-    canvas.legend(*canvas.axes[0].get_legend_handles_labels(), loc="outside upper center", ncols=3, fontsize=8)
+        _latency_panel(canvas.add_subplot(lines, columns, number), results, cell, engines)
+    handles = canvas.axes[0].get_legend_handles_labels()
+    canvas.legend(*handles, loc="outside upper center", ncols=len(engines), fontsize=8)
     directory.mkdir(parents=True, exist_ok=True)
     file = directory / "latency.png"
     canvas.savefig(file, dpi=100)
@@ -80,13 +85,14 @@ def _sizes(results: Results, cell: Cell) -> list[int]:
     return sorted({key.nodes for key in results.rounds if key.cell == cell.name})
 
 
-def _latency_panel(axis: Any, results: Results, cell: Cell) -> None:
+def _latency_panel(axis: Any, results: Results, cell: Cell, engines: Sequence[str]) -> None:
     sizes = _sizes(results, cell)
-    for number, engine in enumerate(dict.fromkeys(key.engine for key in results.rounds if key.cell == cell.name)):
+    for number, engine in enumerate(engines):
+        name = CAPTIONS.get(engine, engine)
         found = [medians(results.figures(Key(cell.name, nodes, engine, LIBCPG))) for nodes in sizes]
         for share, style in (("p50", "o-"), ("p99", "^--")):
             values = [one.get(f"worst_{share}", math.nan) / 1000 for one in found]
-            axis.plot(sizes, values, style, color=f"C{number}", markersize=4, label=f"{engine}, {share}")
+            axis.plot(sizes, values, style, color=f"C{number}", markersize=4, label=f"{name}, {share}")
     axis.set(xscale="log", yscale="log", xlabel="nodes", ylabel="latency, ms")
     axis.set_xticks(sizes, [str(nodes) for nodes in sizes])
     axis.minorticks_off()

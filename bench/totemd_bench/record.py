@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +16,14 @@ from totemd_bench.figures import medians
 from totemd_bench.plan import ETCD, Engine, Options
 from totemd_bench.report import ratios, rows
 from totemd_bench.stage import describe_python
+from totemd_bench.subjects import earlier_label
 from totemd_bench.suite import Key, Outcome, Results
 
 FORMAT = 1
+
+SHARED_OPTIONS = ("table", "token_ms", "silence_ms", "links", "scheduling", "client_scheduling")
+SHARED_HOST = ("processors", "model", "kernel", "corosync")
+"""A report states these once, so runs that differ in them cannot be merged."""
 
 
 def machine(options: Options) -> dict[str, Any]:
@@ -99,18 +104,78 @@ def write(file: Path, record: dict[str, Any]) -> None:
     draft.replace(file)
 
 
+def read(file: Path) -> dict[str, Any]:
+    """Read a serialized run. Raises OSError, or ValueError for an unsupported format."""
+    try:
+        record = json.loads(file.read_text())
+    except ValueError as error:
+        raise ValueError(f"{file} is not JSON: {error}") from None
+    if not isinstance(record, dict) or record.get("format") != FORMAT:
+        raise ValueError(f"{file} is not a run of format {FORMAT}")
+    return record
+
+
 def from_json(record: dict[str, Any]) -> Results:
-    """Load a run's results. Raises ValueError for an unsupported format."""
-    if record.get("format") != FORMAT:
-        raise ValueError(f"not of format {FORMAT}")
+    """Load a run's results."""
     results = Results(
         notes=record["notes"], began=record["began"], took_s=record["took_s"], interrupted=record["interrupted"]
     )
     for one in record["results"]:
-        key = Key(one["cell"], one["nodes"], one["engine"], one["client"])
         outcomes: list[Outcome] = [found.get("failed", found) for found in one["rounds"]]
-        results.rounds[key] = outcomes
+        results.rounds[_key(one)] = outcomes
     return results
+
+
+def merged(runs: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Combine runs into one. A measurement that several have comes from the latest. Raises ValueError."""
+    if len(runs) == 1:
+        return runs[0]
+    for section, names in (("options", SHARED_OPTIONS), ("machine", SHARED_HOST)):
+        for name in names:
+            if len({run[section].get(name) for run in runs}) > 1:
+                raise ValueError(f"the runs differ in {name}")
+    used = _still_current(runs) or list(runs)
+    first = used[0]
+    least = {name: min(run["options"][name] for run in used) for name in ("seconds", "samples")}
+    return first | {
+        "runs": len(used),
+        "took_s": sum(run["took_s"] for run in used),
+        "interrupted": any(run["interrupted"] for run in used),
+        "machine": first["machine"] | {"engines": _builds(used)},
+        "options": first["options"] | least,
+        "results": [one for run in used for one in run["results"]],
+        "notes": [note for run in used for note in run["notes"]],
+    }
+
+
+def _still_current(runs: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Remove what a later run has measured again. Return the runs that keep a result, the oldest first."""
+    taken: set[Key] = set()
+    kept = []
+    for run in sorted(runs, key=lambda run: run["began"], reverse=True):
+        results = [one for one in run["results"] if _key(one) not in taken]
+        for key in map(_key, run["results"]):
+            # An earlier build is comparable only within its own run.
+            taken |= {key, replace(key, engine=earlier_label(key.engine))}
+        if results:
+            kept.append(run | {"results": results})
+    return kept[::-1]
+
+
+def _builds(runs: Sequence[dict[str, Any]]) -> dict[str, dict[str, str]]:
+    """Describe each engine, naming all values where the runs differ."""
+    described: dict[str, list[dict[str, str]]] = {}
+    for run in runs:
+        for label, build in run["machine"]["engines"].items():
+            described.setdefault(label, []).append(build)
+    return {
+        label: {name: " and ".join(dict.fromkeys(build[name] for build in builds)) for name in builds[0]}
+        for label, builds in described.items()
+    }
+
+
+def _key(result: dict[str, Any]) -> Key:
+    return Key(result["cell"], result["nodes"], result["engine"], result["client"])
 
 
 def about(record: dict[str, Any]) -> list[str]:
@@ -125,17 +190,17 @@ def about(record: dict[str, Any]) -> list[str]:
     token = f"{asked['token_ms']} ms" if asked["token_ms"] else "corosync's default, which grows with the nodes"
     interrupted = ", interrupted" if record["interrupted"] else ""
     machine = f"{where['processors']} processors ({where['model']}), Linux {where['kernel']}"
-    when = f"{record['date']}, {record['took_s'] / 60:.0f} minutes{interrupted}"
+    runs = f" in {record['runs']} runs" if record.get("runs", 1) > 1 else ""
+    when = f"{record['date']}, {record['took_s'] / 60:.0f} minutes{runs}{interrupted}"
     scheduling = f"scheduling: daemons {asked['scheduling']}, clients {asked['client_scheduling']}"
     rounds = f"{asked['rounds']} rounds in turns, {asked['seconds']:g} s of sending each; clients: {clients}"
+    timers = f"token timeout: {token}"
     if asked.get("table"):
-        rounds = f"Rounds: {asked['rounds']}; at least {asked['seconds']:g} s of sending per cell"
-        if asked.get("parts"):
-            rounds = f"Costs, and rows with 32 nodes, are medians of {asked['rounds']} rounds; other rows have one"
-        if asked["silence_ms"]:
-            rounds += f"; totemd has `silence: {asked['silence_ms']}`"
+        rounds = f"A figure is the median of its rounds, each with at least {asked['seconds']:g} s of sending"
+        silence = f"`silence: {asked['silence_ms']}`" if asked["silence_ms"] is not None else "no `silence`"
+        timers = f"unless a row names other timers, totemd has {silence}, and the token timeout is {token}"
     return [
         f"{when}. {machine}; all nodes of a ring share them.",
         f"{where['corosync']}; {etcd}{engines}.",
-        f"{rounds}; {scheduling}; token timeout: {token}.",
+        f"{rounds}; {scheduling}; {timers}.",
     ]

@@ -180,8 +180,8 @@ def figures_of(cell_name: str) -> Sequence[str]:
     cell = cell_named(cell_name)
     if cell.work == FILES:
         return SHOWN["meanwhile" if cell.loads else "reads" if cell.reads else FILES]
-    if cell.name in (LOSSY, QUOTA):
-        return SHOWN[cell.name]
+    if cell.base_name in (LOSSY, QUOTA):
+        return SHOWN[cell.base_name]
     if cell.work == SCARCE:
         return SHOWN[SCARCE]
     if cell.rate_per_s:

@@ -71,12 +71,15 @@ class Ring(NamespaceCluster):
         real: Container[int] = (),
     ) -> None:
         self.engine = engine
+        self.options = options
         self.programs = programs
         self._seen: View | None = None
         self._seen_at = 0.0
         self.nodeids = list(range(1, nodes + 1))
         kinds = "".join("T" if engine.python and nodeid not in real else "C" for nodeid in self.nodeids)
         settings, managed = settings_for(nodes, options), engine.setup == MANAGED
+        if engine.direct_token:
+            settings = replace(settings, totem=settings.totem | {"direct_token": engine.direct_token})
         super().__init__(
             directory, kinds, settings if managed else _encrypted(settings, engine, directory), managed=managed
         )
@@ -183,8 +186,9 @@ def settings_for(nodes: int, options: Options) -> RingSettings:
         totem=totem,
         further_networks=tuple(f"10.78.{link}.{{}}" for link in range(1, options.links)),
     )
-    if nodes > 1 and options.token_ms is not None:
-        settings = replace(settings, token_ms=options.token_ms, token_coefficient_ms=0)
+    if nodes > 1:
+        timers = options.timers()
+        settings = replace(settings, token_ms=timers.token_ms, token_coefficient_ms=timers.coefficient_ms)
     return settings
 
 

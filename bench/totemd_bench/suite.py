@@ -153,7 +153,7 @@ class Suite:
 
     def measure(self, ring: Ring, step: Step) -> Figures:
         """One step on a formed ring. Raises RingError or OSError."""
-        cell, options = step.cell, self._options
+        cell, options = step.cell, ring.options
         if cell.name == "form":
             return {"from_start": ring.formed_s}
         if cell.name == "idle":
@@ -166,7 +166,7 @@ class Suite:
             return changes.join(ring, options)
         if cell.name == "kill":
             return changes.kill(ring, options)
-        if cell.name == QUOTA:
+        if cell.base_name == QUOTA:
             return scarcity.split_under_quota(ring, ring.nodes[: len(ring.nodes) // 2])
         if cell.burst:
             slow = ring.nodes if cell.everyone else ring.nodes[-1:]
@@ -240,7 +240,8 @@ class _Life:
                 self._suite.keep(self._task, step, outcome)
                 failed = failed + 1 if isinstance(outcome, str) else 0
                 # What scarcity has done to a ring would count against the next step.
-                if failed == FAILURES_MAX or step.cell.name == QUOTA or (step.cell.work == SCARCE and _upset(outcome)):
+                spoilt = step.cell.base_name == QUOTA or (step.cell.work == SCARCE and _upset(outcome))
+                if failed == FAILURES_MAX or spoilt:
                     failed = 0
                     self._stop()
         finally:
@@ -275,9 +276,9 @@ class _Life:
         if ring is None or (missing and missing != ring.nodes[-1:]):
             ring = self._form()
         if joining and ring.nodes[-1].running():
-            changes.leave(ring, self._suite.options)
+            changes.leave(ring, ring.options)
         if not joining and not ring.nodes[-1].running():
-            changes.join(ring, self._suite.options)
+            changes.join(ring, ring.options)
         return ring
 
     def _form(self) -> Ring:
@@ -302,7 +303,8 @@ class _Life:
         self._stop()
         self._attempt += 1
         directory = self._directory / str(self._attempt)
-        self._ring = Ring(directory, self._task.engine, self._task.nodes, self._suite.options, self._programs)
+        options = self._suite.options.of_ring(self._task)
+        self._ring = Ring(directory, self._task.engine, self._task.nodes, options, self._programs)
         return self._ring
 
     def _stop(self) -> None:

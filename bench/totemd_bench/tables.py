@@ -1,4 +1,4 @@
-"""The tables of --table: their subjects, default options and Markdown form."""
+"""The tables of --table: their default options and Markdown form."""
 
 import re
 from collections import Counter
@@ -8,11 +8,10 @@ from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
-from totemd_bench import record, report
+from totemd_bench import parts, record, report, subjects
 from totemd_bench.figures import KINDS, P99_SAMPLES, medians
 from totemd_bench.plan import (
     BASELINE,
-    BEFORE,
     HOPS_DELAY_MS,
     IDEAL,
     LIBCPG,
@@ -20,61 +19,20 @@ from totemd_bench.plan import (
     QUOTA,
     SCARCE,
     Cell,
-    Engine,
-    Part,
+    Options,
+    Timers,
     cell_named,
     choose,
 )
 from totemd_bench.suite import OUT_OF_TIME, Key, Results
 
-SUBJECTS: Final = {"main": (MANAGED, "knet", BASELINE), "cost": (MANAGED, "knet"), "udp": ("udp", BASELINE)}
-"""corosync runs last, so that its stalls in the largest ring cannot use up the time of the others."""
-
 THROUGHPUT: Final = ("rate-64", "rate-16k", "all-rate-64", "all-rate-16k")
 COSTS: Final = ("idle", *THROUGHPUT, "memory")
 
-MAIN_ROUNDS: Final = 3
-"""The rounds of the main table's costs, and of all its rows with 32 nodes."""
+SMALL: Final = ("all-100/0.25ms", "one-1000", "all-1000", "all-1000/0.25ms", "all-1000/2ms")
 
-FRESH: Final = ("one-100/0.25ms", "all-100/0.25ms")
-SETTLED: Final = tuple(f"settled-{name}" for name in FRESH)
-FAST: Final = ("one-1000", "all-1000")
-SMALL: Final = ("all-100/0.25ms", *FAST, "all-1000/0.25ms", "all-1000/2ms")
-LOSSES: Final = ("all-1000/0.25ms/0.1%", "all-1000/2ms/0.1%")
-HOPS: Final = ("one-1000/8ms", "all-1000/8ms", "safe-1000/8ms")
-PORTS: Final = ("port/1000mbit/4096k", "port/100mbit/256k", "port/10mbit/1024k", "port/10mbit/64k", "port/1mbit/4096k")
-
-
-def main_parts(rounds: int) -> list[Part]:
-    """Return the rings of the main table, the most important first.
-
-    A row at 100/s takes 20 s, so most of the time goes to those with 32 nodes. Each round on a fresh ring needs a new
-    one. The first ring of each subject has all rounds of the other rows, and settles meanwhile. corosync starts slowly,
-    and does not change with age, so one ring serves it. Costs have rings of their own, so that totemd's builds have the
-    same past.
-    """
-    others = (*FAST, "all-100/2ms")
-    costs = (*("idle",) * rounds, *("rate-16k",) * rounds, "memory")
-    return [
-        Part(32, ("form", *FRESH, *others * rounds, *SETTLED * rounds, *("fail-off",) * rounds), baseline=False),
-        # corosync needs 50 s to notice a failure among 32 nodes, by its formula and every time.
-        Part(32, ("form", *(*FRESH, *others) * rounds, *costs, "fail-off"), current=False),
-        Part(4, (*PORTS, QUOTA)),
-        Part(6, ("state/100mbit/256k",)),
-        Part(10, HOPS),
-        *[Part(32, ("form", *FRESH), baseline=False)] * (rounds - 1),
-        Part(3, ("idle", *THROUGHPUT * rounds, "memory"), before=True),
-        Part(3, (*SMALL, *LOSSES)),
-        Part(8, (*SMALL, *LOSSES)),
-        Part(32, costs, baseline=False, before=True),
-    ]
-
-
-LEGEND: Final = {
-    "main": "corosync and the knet column use knet with aes256 and sha256; a managed cluster uses encrypted multicast.",
-    "cost": "A managed cluster uses encrypted multicast, and knet uses aes256 and sha256.",
-    "udp": "Both daemons use unencrypted udp multicast.",
-}
+LOSS_MAX: Final = 0.1
+"""Rows that lose more than this share against the earlier build are named."""
 
 LATENCY: Final = ("worst_p50", "worst_p99")
 BURST: Final = {
@@ -86,33 +44,33 @@ BURST: Final = {
 }
 """The heading of each metric of a slow port."""
 
+FAILURE: Final = {"timeout": "failure timeout, s", "detected": "new ring, s", "stood": "longest gap at a client, s"}
+"""The heading of each metric of a failure."""
+
 OTHER: Final = {
     "form": ("time to form, s", ("from_start",)),
     "idle": ("idle CPU, % / RSS, MiB", ("idle_cpu", "rss")),
-    "bulk": ("12 to 16 kB, MB/s", ("throughput",)),
-    "rate-64": ("64 B, one sends, messages/s", ("rate",)),
-    "all-rate-64": ("64 B, all send, messages/s", ("rate",)),
-    "rate-16k": ("16 kB, one sends, MB/s", ("throughput",)),
-    "all-rate-16k": ("16 kB, all send, MB/s", ("throughput",)),
-    "fail-off": ("host off: new ring / longest gap at a client, s", ("detected", "stood")),
     "memory": ("peak RSS, MiB", ("peak",)),
 }
-"""The row title and metrics of cells that measure no latency."""
+"""The row title and metrics of cells without messages."""
 
 Line = tuple[Cell, str, Sequence[str]]
 """A row for each ring size: its cell, title and metrics."""
 
 
-def defaults(table: str, *, quick: bool, cells_given: bool, rounds: int | None) -> dict[str, Any]:
+def defaults(
+    table: str, *, quick: bool, cells_given: bool, rounds: int | None, part_names: Sequence[str] = ()
+) -> dict[str, Any]:
     """Return a table's default options. Cells that the user names run at every size and for every subject."""
     values: dict[str, Any] = {"nodes": (3, 8, 32), "clients": (LIBCPG,), "rounds": 1, "failures": 1, "idle_s": 4.0}
     if table == "main":
-        values |= {"cells": choose((*SMALL, *COSTS)), "seconds": 1.5, "samples": P99_SAMPLES, "silence_ms": 1000}
+        values |= {"cells": choose((*SMALL, *COSTS)), "seconds": 1.5, "samples": P99_SAMPLES}
         if not cells_given and not quick:
-            rounds = MAIN_ROUNDS if rounds is None else rounds
-            parts = main_parts(rounds)
-            values |= {"parts": parts, "rounds": rounds, "nodes": sorted({part.nodes for part in parts})}
-            values["cells"] = choose(name for part in parts for name in part.cells)
+            rounds = parts.ROUNDS if rounds is None else rounds
+            lineups = parts.lineups(part_names or list(parts.PARTS), rounds)
+            values |= {"lineups": lineups, "rounds": rounds, "seconds": parts.SECONDS}
+            values["nodes"] = sorted({lineup.nodes for lineup in lineups})
+            values["cells"] = choose(name for lineup in lineups for name in lineup.cells)
     elif table == "cost":
         values |= {"nodes": (3,), "cells": choose(COSTS), "rounds": 2, "seconds": 1.5, "silence_ms": 1000}
     else:
@@ -122,63 +80,74 @@ def defaults(table: str, *, quick: bool, cells_given: bool, rounds: int | None) 
     return values
 
 
-def engines(table: str, subjects: Sequence[str], builds: Sequence[Engine]) -> list[Engine]:
-    """Return an engine for each subject and, for totemd's subjects, each build. Raises ValueError."""
-    known = SUBJECTS[table]
-    if not subjects or not set(subjects) <= set(known):
-        raise ValueError(f"invalid subjects '{','.join(subjects)}': the {table} table has {', '.join(known)}")
-    if any(build.cipher for build in builds):
-        raise ValueError("--table sets the encryption: remove the prefix from the label of --engine")
-    found = []
-    for subject in (name for name in known if name in subjects):
-        if subject == BASELINE:
-            found.append(Engine(BASELINE, setup="knet" if table == "main" else "udp"))
-        else:
-            for build in builds:
-                is_only = [build] == [other for other in builds if other.label != BEFORE]
-                label = subject if is_only else f"{subject}:{build.label}"
-                found.append(replace(build, label=label, setup=subject))
-    return found
+def current_builds(results: Results, table: str) -> Results:
+    """Return the results in the order of the table's columns, without an earlier build that has a successor."""
+    order = [BASELINE, *subjects.SUBJECTS[table]]
+    earlier = _earlier_builds(results).values()
+
+    def column(key: Key) -> int:
+        subject = subjects.subject_of(key.engine)
+        return order.index(subject) if subject in order else len(order)
+
+    keys = [key for key in results.rounds if key.engine not in earlier]
+    return replace(results, rounds={key: results.rounds[key] for key in sorted(keys, key=column)})
 
 
-def markdown(results: Results, run: dict[str, Any]) -> str:
-    """Format a run: latency, hops, scarcity, other work, and the comparison with an earlier build."""
+def _earlier_builds(results: Results) -> dict[str, str]:
+    """Map the label of each build that has an earlier one to that one's label."""
+    labels = dict.fromkeys(key.engine for key in results.rounds)
+    pairs = {label: subjects.earlier_label(label) for label in labels}
+    return {label: earlier for label, earlier in pairs.items() if earlier != label and earlier in labels}
+
+
+def markdown(everything: Results, run: dict[str, Any]) -> str:
+    """Format a run: latency, throughput, failures, hops, scarcity, and the comparison with an earlier build."""
+    results = current_builds(everything, run["options"]["table"])
     cells = choose(key.cell for key in results.rounds)
     paced = [cell for cell in cells if cell.mixed and cell.rate_per_s]
     far = [cell for cell in paced if cell.network.delay_ms >= HOPS_DELAY_MS]
     ports = [cell for cell in cells if cell.burst]
     scarce = [cell for cell in cells if cell.work == SCARCE]
     quotas = [cell for cell in scarce if not cell.burst]
-    rest = [cell for cell in cells if cell not in scarce and (cell not in paced or cell.network == IDEAL)]
-    baseline = BASELINE if report.baseline_of(results) == BASELINE else "the first build or column"
-    legend = f"{LEGEND[run['options']['table']]}\nA ratio is the figure divided by that of {baseline}. "
-    legend += "Clients use libcpg unless marked native. A single sender is the node with the middle id.\n"
-    if paced:
-        legend += (
-            "Latency is taken at the worst node, from the time a message was due. Poisson arrivals, 32 B to 1 kB, "
-            f"two groups; rates are totals. Each round of a row has at least {run['options']['samples']} messages.\n"
-        )
+    failures = [cell for cell in cells if cell.name.startswith("fail-")]
+    rest = [cell for cell in cells if cell not in scarce + failures and (cell not in paced or cell.network == IDEAL)]
+    latencies: list[Line] = [(cell, cell.title, LATENCY) for cell in paced]
+    costs = [line for cell in rest for line in _other_lines(cell)]
     latency = "### Latency\n\nMedian / p99, in ms. Delay is one way, and loss is per frame and receiver."
     if any(cell.age_s for cell in paced):
         latency += "\nA settled ring is older than two minutes. Its ratios are to corosync's row for the same work."
     hops = "### Network hops\n\nThe p99 latency divided by the delay."
-    other = "### Throughput, costs and failover"
+    other = "### Throughput and costs"
     if any((key.cell, key.engine) == ("form", BASELINE) for key in results.rounds):
         other += "\n\ncorosync's time to form includes a pause between the starts of its daemons."
-    parts = [
+    sections = [
         "".join(f"- {line}\n" for line in record.about(run)),
-        legend,
-        _table(results, latency, [(cell, cell.title, LATENCY) for cell in paced]),
+        _legend(results, run["options"], has_latency=bool(paced)),
+        _table(results, latency, latencies),
         _worst_rows(results, paced),
         _switch_accuracy(results),
+        _table(results, other, costs),
+        _failures_table(results, failures, run["options"]),
         _table(results, hops, [(cell, cell.title, ("hops_p99",)) for cell in far], with_ratios=False),
         _ports_table(results, ports),
         _table(results, "### CPU quotas", [line for cell in quotas for line in _other_lines(cell)]),
-        _table(results, other, [line for cell in rest for line in _other_lines(cell)]),
-        _against_before(results, rest),
-        _missing_figures(results),
+        _against_before(everything, latencies + costs),
+        _missing_figures(everything),
     ]
-    return "\n".join(part for part in parts if part)
+    return "\n".join(section for section in sections if section)
+
+
+def _legend(results: Results, asked: dict[str, Any], *, has_latency: bool) -> str:
+    baseline = BASELINE if report.baseline_of(results) == BASELINE else "the first build or column"
+    settings = subjects.legend(asked["table"], [key.engine for key in results.rounds])
+    text = f"The columns:\n\n{settings}\nA ratio is the figure divided by that of {baseline}. "
+    text += "Clients use libcpg unless marked native. A single sender is the node with the middle id.\n"
+    if has_latency:
+        text += (
+            "Latency is taken at the worst node, from the time a message was due. Poisson arrivals, 32 B to 1 kB, "
+            f"two groups; rates are totals. Each round of a row has at least {asked['samples']} messages.\n"
+        )
+    return text
 
 
 def _row_name(key: Key) -> str:
@@ -223,12 +192,14 @@ def _switch_accuracy(results: Results) -> str:
 def _other_lines(cell: Cell) -> list[Line]:
     if cell.mixed and cell.rate_per_s:
         return [(cell, f"{cell.title}: CPU per delivery, us", ("cpu_per_message",))]
-    if cell.name == QUOTA:
+    if cell.base_name == QUOTA:
         return [(cell, f"{cell.title}: until one stable ring, s", ("healed",))]
     if cell.name in OTHER:
         return [(cell, *OTHER[cell.name])]
-    if cell.name.startswith("fail-"):
-        return [(cell, f"{cell.title}: new ring / delivery stall, s", ("detected", "stood"))]
+    if cell.base_name in (*THROUGHPUT, "bulk"):
+        if cell.size_bytes < 1024:
+            return [(cell, f"{cell.title}, messages/s", ("rate",))]
+        return [(cell, f"{cell.title}, MB/s", ("throughput",))]
     return [
         (cell, f"{cell.title}: {KINDS[name].title}, {KINDS[name].unit}".rstrip(", "), (name,))
         for name in report.figures_of(cell.name)
@@ -236,23 +207,77 @@ def _other_lines(cell: Cell) -> list[Line]:
     ]
 
 
-def _against_before(results: Results, cells: Sequence[Cell]) -> str:
-    """Divide each subject's figures by those of its earlier build."""
-    earlier = [key for key in results.rounds if key.engine.endswith(f":{BEFORE}")]
-    subjects = list(dict.fromkeys(key.engine.partition(":")[0] for key in earlier))
+def _against_before(results: Results, lines: Sequence[Line]) -> str:
+    """Give the earlier build's figures, each build's ratios to them, and the rows that have become worse."""
+    earlier = _earlier_builds(results)
+    columns = list(dict.fromkeys(earlier.values()))
+    measured = [key for key in results.rounds if key.engine in columns]
+    sizes = sorted({key.nodes for key in measured})
+    clients = dict.fromkeys(key.client for key in measured)
+    rows = []
+    losses = []
+    for nodes, (cell, title, names), client in product(sizes, lines, clients):
+        fields = [_field(results, Key(cell.name, nodes, label, client), names) for label in columns]
+        if not any(fields):
+            continue
+        work = _with_client(title, client)
+        for label, before in earlier.items():
+            ours = Key(cell.name, nodes, label, client)
+            ratios = report.ratios_between(results, ours, replace(ours, engine=before))
+            text = " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
+            text = text or ("failed" if results.failures(ours) else "")
+            fields.append(text)
+            if results.failures(ours) or any(_has_lost(name, ratios[name]) for name in names if name in ratios):
+                losses.append(f"- {label}, {nodes} nodes, {work}: {text}\n")
+        rows.append([str(nodes), work, *fields])
+    if not rows:
+        return ""
+    heads = ["nodes", "work", *columns, *(f"{label}, ratio" for label in earlier)]
+    caption = "### Ratios to the earlier build\n\nBoth builds were measured in the same run."
+    if any(subjects.subject_of(label) in (subjects.KNET, subjects.UDP) for label in columns):
+        caption += " Where the token orders, the earlier one has `direct_token: no`."
+    verdict = f"Worse by more than {100 * LOSS_MAX:g} %, or with a failed round:"
+    verdict += f"\n\n{''.join(losses)}" if losses else " none of these rows.\n"
+    return f"{caption}\n\n{report.aligned([heads, *rows])}\n{verdict}"
 
-    def field(cell: Cell, nodes: int, subject: str, names: Sequence[str]) -> str:
-        ours, theirs = (Key(cell.name, nodes, engine, LIBCPG) for engine in (subject, f"{subject}:{BEFORE}"))
-        ratios = report.ratios_between(results, ours, theirs)
-        return " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
 
-    rows = [
-        [str(nodes), title, *fields]
-        for nodes in sorted({key.nodes for key in earlier})
-        for cell, title, names in (line for cell in cells for line in _other_lines(cell))
-        if any(fields := [field(cell, nodes, subject, names) for subject in subjects])
-    ]
-    return f"Ratios to the earlier build.\n\n{report.aligned([['nodes', 'work', *subjects], *rows])}" if rows else ""
+def _has_lost(figure: str, ratio: float) -> bool:
+    return ratio > 1 + LOSS_MAX if KINDS[figure].lower_is_better else ratio < 1 - LOSS_MAX
+
+
+def _failures_table(results: Results, cells: Sequence[Cell], asked: dict[str, Any]) -> str:
+    """Give each engine a row of its own, which names its timers."""
+    options = Options(token_ms=asked["token_ms"], silence_ms=asked["silence_ms"])
+    rows = []
+    for nodes, cell in product(sorted({key.nodes for key in results.rounds}), cells):
+        for key in (key for key in results.rounds if (key.nodes, key.cell) == (nodes, cell.name)):
+            timers = options.timers(cell.tuning, managed=subjects.subject_of(key.engine) == MANAGED)
+            if key.engine == BASELINE:
+                timers = replace(timers, silence_ms=None)
+            row = [str(nodes), cell.title, key.engine, _timers_text(timers)]
+            row += [_field(results, key, (name,)) for name in FAILURE]
+            row += [_ratio_field(results, key, ("detected",)), _rounds_field(results, [key])]
+            rows.append(row)
+    if not rows:
+        return ""
+    heads = ["nodes", "failure", "daemon", "timers in its file", *FAILURE.values(), "new ring, ratio", "rounds"]
+    caption = (
+        "### The time to lose a host\n\nThe failure timeout is how long a host may be silent: "
+        "corosync's token timeout, and the value that totemd reports.\n"
+        "A managed cluster's default is 1 s, or 5 s in a virtual machine, whatever the coefficient."
+    )
+    return f"{caption}\n\n{report.aligned(_without_empty_columns([heads, *rows]))}"
+
+
+def _timers_text(timers: Timers) -> str:
+    values = {"token": timers.token_ms, "token_coefficient": timers.coefficient_ms, "silence": timers.silence_ms}
+    written = [f"`{name}: {value}`" for name, value in values.items() if value is not None]
+    return ", ".join(written) or "none"
+
+
+def _rounds_field(results: Results, keys: Sequence[Key]) -> str:
+    counts = {len(results.rounds[key]) for key in keys if key in results.rounds}
+    return " or ".join(map(str, sorted(counts)))
 
 
 def _table(results: Results, caption: str, lines: Sequence[Line], *, with_ratios: bool = True) -> str:
@@ -260,13 +285,13 @@ def _table(results: Results, caption: str, lines: Sequence[Line], *, with_ratios
     measured = [key for key in results.rounds if any(key.cell == cell.name for cell, _, _ in lines)]
     if not measured:
         return ""
-    labels = _engines_of(measured)
+    labels = list(dict.fromkeys(key.engine for key in measured))
     sizes = sorted({key.nodes for key in measured})
     clients = dict.fromkeys(key.client for key in measured)
     heads = ["nodes", "work", *labels]
     if with_ratios:
         heads += [f"{label}, ratio" for label in labels]
-    rows = [heads]
+    rows = [[*heads, "rounds"]]
     for nodes, (cell, title, names), client in product(sizes, lines, clients):
         keys = [Key(cell.name, nodes, label, client) for label in labels]
         if not any(key in results.rounds for key in keys):
@@ -275,13 +300,8 @@ def _table(results: Results, caption: str, lines: Sequence[Line], *, with_ratios
         row += [_field(results, key, names) for key in keys]
         if with_ratios:
             row += [_ratio_field(results, key, names) for key in keys]
-        rows.append(row)
+        rows.append([*row, _rounds_field(results, keys)])
     return f"{caption}\n\n{report.aligned(_without_empty_columns(rows))}"
-
-
-def _engines_of(keys: Sequence[Key]) -> list[str]:
-    labels = dict.fromkeys(key.engine for key in keys)
-    return sorted(labels, key=lambda label: label != BASELINE)
 
 
 def _without_empty_columns(rows: list[list[str]]) -> list[list[str]]:
@@ -294,7 +314,7 @@ def _ports_table(results: Results, cells: Sequence[Cell]) -> str:
     rows = []
     for cell in cells:
         keys = [key for key in results.rounds if key.cell == cell.name]
-        for key in sorted(keys, key=lambda key: (key.nodes, key.engine != BASELINE)):
+        for key in sorted(keys, key=lambda key: key.nodes):
             fields = [_field(results, key, (name,)) for name in BURST]
             rows.append([str(key.nodes), cell.title, _with_client(key.engine, key.client), *fields])
     if not rows:

@@ -1,6 +1,7 @@
 """Formatting of the benchmark's report."""
 
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -184,9 +185,10 @@ def test_a_run_round_trips_through_json() -> None:
     assert {"cell", "figure", "contestant", "target", "verdict", "entries"} <= written["rows"][0].keys()
 
 
-def test_json_of_another_format_is_refused() -> None:
+def test_json_of_another_format_is_refused(tmp_path: Path) -> None:
+    record.write(tmp_path / "run.json", {"format": 999})
     with pytest.raises(ValueError, match="format"):
-        record.from_json({"format": 999})
+        record.read(tmp_path / "run.json")
 
 
 def test_a_run_says_where_and_how_it_was_made() -> None:

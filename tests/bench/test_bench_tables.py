@@ -13,7 +13,7 @@ import pytest
 from totemd_bench import __main__ as command
 from totemd_bench import changes, loads, record, tables
 from totemd_bench.figures import worst_node_figures
-from totemd_bench.plan import LIBCPG, MANAGED, Engine, Options, cell_named, expected_s, expected_step_s, schedule
+from totemd_bench.plan import LIBCPG, MANAGED, Engine, Options, cell_named, expected_s, schedule
 from totemd_bench.stage import Programs, Ring, RingError
 from totemd_bench.suite import FORM_ATTEMPTS, OUT_OF_TIME, Key, Results, Suite
 from totemd_lab.namespaces import TotemdNode
@@ -27,41 +27,18 @@ def options(words: str) -> Options:
     return command.options_of(command._parser().parse_args(words.split()))
 
 
-WITH_BEFORE = "--table main --python /new --engine before=/old"
-
-
-@pytest.mark.parametrize(("words", "minutes"), [(WITH_BEFORE, 34.5), ("--table main", 32), ("--table udp", 6)])
-def test_a_table_fits_its_time(words: str, minutes: float) -> None:
-    chosen = options(words)
-    assert sum(expected_s(chosen, task) for task in schedule(chosen)) < 60 * minutes
+def test_the_udp_table_fits_its_time() -> None:
+    chosen = options("--table udp")
+    assert sum(expected_s(chosen, task) for task in schedule(chosen)) < 60 * 6
 
 
 def test_the_main_table_has_three_rounds_with_32_nodes_and_enough_messages() -> None:
-    chosen = options(WITH_BEFORE)
+    chosen = options("--table main --python /new --engine before=/old")
     steps = [(task, step) for task in schedule(chosen) for step in task.steps]
     rounds = Counter((task.engine.label, step.cell.name) for task, step in steps if task.nodes == 32)
-    once = {key for key, count in rounds.items() if count != 3 and key[1] != "memory"}
-    assert once == {("corosync", "form"), ("corosync", "fail-off")}
+    once = {name for (_, name), count in rounds.items() if count != 3}
+    assert once == {"memory", "fail-off", "fail-off/coefficient-125"}
     assert all(chosen.sending_s(step) * step.cell.rate_per_s >= 2000 for _, step in steps if step.cell.rate_per_s)
-
-
-def test_fresh_rows_end_within_a_minute_and_settled_rows_need_no_wait() -> None:
-    chosen = options("--table main --nodes 32 --without-corosync")
-    for task in schedule(chosen):
-        age_s = 0.0
-        for step in task.steps:
-            assert age_s >= step.cell.age_s
-            age_s += expected_step_s(chosen, task, step)
-            assert age_s < 60 or step.cell.name not in tables.FRESH
-
-
-def test_an_earlier_build_runs_only_the_costs_and_after_the_same_steps() -> None:
-    tasks = schedule(options(WITH_BEFORE))
-    earlier = [task for task in tasks if task.engine.python == "/old"]
-    assert {step.cell.name for task in earlier for step in task.steps} == set(tables.COSTS)
-    for task in earlier:
-        twin = tasks[tasks.index(task) - 1]
-        assert (f"{twin.engine.label}:before", twin.steps) == (task.engine.label, task.steps)
 
 
 def test_loss_follows_the_rows_without_it() -> None:
@@ -80,6 +57,11 @@ def test_an_invalid_port_is_rejected(name: str) -> None:
 def test_an_invalid_network_is_rejected(name: str) -> None:
     with pytest.raises(ValueError, match="not like CELL/2ms"):
         cell_named(name)
+
+
+def test_an_unknown_tuning_is_rejected() -> None:
+    with pytest.raises(ValueError, match="not like fail-off/coefficient-125 or fail-off/1s"):
+        cell_named("fail-off/2s")
 
 
 def markdown(results: Results, table: str) -> str:
@@ -131,8 +113,8 @@ def test_costs_are_compared_with_corosync_and_with_the_earlier_build() -> None:
     for engine, rate in {"knet": 9.0, "knet:before": 10.0, "corosync": 3.0}.items():
         results.add(Key("rate-64", 3, engine, LIBCPG), {"rate": rate})
     beside_corosync, beside_before = markdown(results, "main").split("Ratios to the earlier build")
-    assert "| 3 | 9 | 10 | 3.00 | 3.33 |" in beside_corosync
-    assert "messages/s | 0.90 |" in beside_before
+    assert "messages/s | 3 | 9 | 3.00 |" in beside_corosync
+    assert "messages/s | 10 | 0.90 |" in beside_before
 
 
 def test_builds_are_compared_within_each_subject() -> None:
@@ -184,6 +166,8 @@ def test_one_cell_can_be_selected_for_two_builds() -> None:
         ("--table main --transport udpu", "cannot be combined"),
         ("--table main --links 2", "need --links 1"),
         ("--table main --nodes 5", "no ring of 5"),
+        ("--table cost --part latency", "needs --table main"),
+        ("--table main --part latency --work idle", "without --work"),
         ("--table main --clients python", "cannot send mixed"),
         ("--table udp --engine sealed+a=/a", "sets the encryption"),
     ],
@@ -214,8 +198,9 @@ def test_a_table_replaces_only_its_own_part_of_a_document(tmp_path: Path) -> Non
         assert command.main(["--report", str(file), "--markdown", str(document)]) == command.EXIT_OK
     shown = " ".join(document.read_text().split())
     assert shown.startswith("above <!-- benchmark main: begin -->")
-    assert shown.count("100/s | 2 / 4 | | failed | |") == 2
-    assert shown.count("100/s, native | | 1 / - | | 0.50 |") == 2
+    assert shown.count("100/s | 2 / 4 |") == 2
+    assert "100/s | 2 / 4 | failed | | | 1 |" in shown
+    assert "100/s, native | | | 1 / - | 0.50 |" in shown
 
 
 @pytest.mark.root

@@ -39,6 +39,7 @@ PREVIOUS_RELEASE = RELEASES[-1]
 
 ROOT = Path(__file__).parents[3]
 INSTALL_TIMEOUT_S = 150.0
+COMPILE_TIMEOUT_S = 900.0
 SCRIPT_TIMEOUT_S = 100.0 * SLOWNESS
 
 
@@ -138,7 +139,7 @@ def _install(source: Path, installed: Installed, *, plain: bool) -> None:
         env={**os.environ, "TOTEMD_COMPILE": "0"} if plain else None,
         capture_output=True,
         text=True,
-        timeout=INSTALL_TIMEOUT_S,
+        timeout=INSTALL_TIMEOUT_S if plain else COMPILE_TIMEOUT_S,
         check=False,
     )
     if done.returncode:
