@@ -8,6 +8,8 @@ Exits with 1 if a run fails, or if totemd misses a target or has two owners at o
 --many N measures N slow-stopping services instead: their adds, their idle cost, and a failover with all CPUs busy.
 --many N --hosts H spreads N sleeping processes over H hosts, and measures the idle runners, `service list`, `health`
 and the loss of a host. It counts as bench/cluster_sizes.py does.
+--footprint measures an idle node of three, with three services that have an address: the memory, CPU time and wake-ups
+of each unit. `--footprint pacemaker` does so for corosync and pacemaker.
 """
 
 import os
@@ -22,14 +24,14 @@ from itertools import cycle, islice
 from math import inf
 from operator import sub
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 from subprocess import TimeoutExpired
 
 from bench_script import parser_for
 from totemd.limits import SERVICES_MAX
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import scale
-from totemd_lab.failover.clusters import Keepalived, Pacemaker, Product, Totemd
+from totemd_lab.failover.clusters import IdlePacemaker, IdleTotemd, Keepalived, Pacemaker, Product, Totemd
 from totemd_lab.failover.events import EVENTS, run_event
 from totemd_lab.failover.graphs import crowd
 from totemd_lab.failover.rounds import judged
@@ -197,6 +199,23 @@ def measure_spread(count: int, hosts: int, idle_s: float, release: str, journals
     return steps.failures
 
 
+def measure_footprint(name: str, idle_s: float, release: str) -> list[str]:
+    """Print what a product's units cost an idle node, as the mean of the hosts. Return the failures."""
+    try:
+        with ExitStack() as stack:
+            cluster = IdlePacemaker(stack) if name == "pacemaker" else IdleTotemd(stack, snapshot(stack, release))
+            cluster.install()
+            costs = scale.unit_costs(cluster, cluster.costly_units, idle_s)
+    except (LabError, TimeoutExpired, FileNotFoundError) as error:
+        return [f"{name}: {error}"]
+    rows = {unit: scale.UnitCost(*map(mean, zip(*hosts, strict=True))) for unit, hosts in costs.items()}
+    rows["all"] = scale.UnitCost(*map(sum, zip(*rows.values(), strict=True)))
+    print("| unit | memory, MiB | CPU seconds a minute | wake-ups a second |\n|---|---|---|---|")
+    for unit, cost in rows.items():
+        print(f"| {unit} | {cost.mib:.1f} | {cost.cpu_s:.3f} | {cost.wakeups:.1f} |")
+    return []
+
+
 def exit_status(failures: Sequence[str]) -> int:
     for failure in failures:
         print(f"FAILED: {failure}", file=sys.stderr)
@@ -215,15 +234,20 @@ def main() -> int:
     instead = parser.add_mutually_exclusive_group()
     instead.add_argument("--against", metavar="COMMIT", help="compare the outages with those of this commit")
     instead.add_argument("--many", type=int, metavar="N", help="measure N services; over 100 need --hosts")
+    instead.add_argument(
+        "--footprint", nargs="?", const="totemd", choices=("totemd", "pacemaker"), help="measure an idle node"
+    )
     parser.add_argument("--hosts", type=int, choices=range(3, 33), metavar="H", help="spread --many over 3 to 32 hosts")
     parser.add_argument("--repeats", type=int, default=5, help="of each event of --against (default: %(default)s)")
-    parser.add_argument("--idle", type=int, default=30, help="seconds per idle cost of --many (default: %(default)s)")
-    parser.add_argument("--release", default="", metavar="COMMIT", help="run --many on this commit")
+    parser.add_argument("--idle", type=int, default=30, help="seconds per idle cost (default: %(default)s)")
+    parser.add_argument("--release", default="", metavar="COMMIT", help="run --many or --footprint on this commit")
     arguments = parser.parse_args()
     if min(arguments.jobs, arguments.failovers, arguments.repeats, arguments.idle) < 1:
         parser.error("--jobs, --failovers, --repeats and --idle must be at least 1")
-    if (arguments.release or arguments.hosts) and not arguments.many:
-        parser.error("--release and --hosts need --many")
+    if arguments.hosts and not arguments.many:
+        parser.error("--hosts needs --many")
+    if arguments.release and not (arguments.many or arguments.footprint == "totemd"):
+        parser.error("--release needs --many, or --footprint of totemd")
     services_max = SERVICES_MAX if arguments.hosts else 100
     if arguments.many is not None and not 1 <= arguments.many <= services_max:
         parser.error(f"--many must be from 1 to {services_max}")
@@ -231,6 +255,8 @@ def main() -> int:
         parser.error("needs root")
     if arguments.against:
         return exit_status(compare(arguments.against, arguments.repeats, arguments.journals))
+    if arguments.footprint:
+        return exit_status(measure_footprint(arguments.footprint, arguments.idle, arguments.release))
     if arguments.hosts:
         return exit_status(
             measure_spread(arguments.many, arguments.hosts, arguments.idle, arguments.release, arguments.journals)

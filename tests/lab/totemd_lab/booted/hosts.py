@@ -106,13 +106,14 @@ class HostCluster(cluster.WiredCluster[H]):
             if not node.running():
                 node.start()
 
-    def create_cluster(self, names: Sequence[str], failure_timeout_s: float, **totem: int) -> None:
+    def create_cluster(self, names: Sequence[str], failure_timeout_s: float | None, **totem: int) -> None:
         """Create a managed cluster whose nodes start totemd at boot. `totem` has further options of that section."""
         first, *others = names
         self.shell(first, f"totemctl cluster create sea --address {self.node(first).address}")
-        totem["silence"] = round(failure_timeout_s * 1000)
+        if failure_timeout_s is not None:
+            totem["silence"] = round(failure_timeout_s * 1000)
         edits = " ".join(f"-e '/^totem {{/a {key}: {value}'" for key, value in totem.items())
-        self.shell(first, f"sed -i {edits} /etc/corosync/corosync.conf && systemctl enable --now totemd")
+        self.shell(first, f"sed -i -e '' {edits} /etc/corosync/corosync.conf && systemctl enable --now totemd")
         # The store refuses writes until it has connected to the new daemon.
         self.shell(first, "totemctl files wait --no-mount")
         join = "totemctl cluster join && systemctl enable totemd && totemctl files wait --no-mount"

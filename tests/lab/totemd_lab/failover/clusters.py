@@ -4,6 +4,7 @@ import shlex
 import shutil
 import time
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 
 from totemd_lab.booted import NAMES, WORK_TREE, BootedCluster, Image
@@ -140,6 +141,7 @@ ExecStart=:{command}
 class Pacemaker(WebServers):
     """pacemaker on corosync with default timers and diskless sbd, whose watchdog is a plain file."""
 
+    cib = _CIB
     debian_units = ("corosync.service", "pacemaker.service", "dbus.service", "dbus.socket")
     move = "crm_resource -r web --move --node {target} && crm_resource --wait && crm_resource -r web --clear"
     drain, undrain = "crm_standby --node {node} -v on", "crm_standby --node {node} -v off"
@@ -166,13 +168,70 @@ class Pacemaker(WebServers):
             self.shell(node, "systemctl enable --now --no-block pacemaker")
         for node in NAMES:
             self.wait_for_standby(node)
-        self.shell("hake", "crm --force configure load update -", _CIB)
+        self.shell("hake", "crm --force configure load update -", self.cib)
 
     def wait_for_standby(self, node: str) -> None:
         """Wait until `node` could take over."""
         online = f"Online: [ {' '.join(NAMES)} ]"
         self.wait("all nodes are online", lambda: online in self.shell(node, "crm_mon -1", check=False))
         time.sleep(fencing.SETTLE_S)
+
+
+_SLEEPER = "[Service]\nExecStart=sleep infinity\n"
+_SLEEPERS = {node: f"192.0.2.{number}" for number, node in enumerate(NAMES, 101)}
+"""The floating address of the service that each host runs."""
+_SLEEPER_CIB = """\
+primitive address-{node} ocf:heartbeat:IPaddr2 params ip={ip} cidr_netmask=24 op monitor interval=10s
+primitive unit-{node} systemd:on-{node} op monitor interval=10s
+group on-{node} address-{node} unit-{node}
+location prefer-{node} on-{node} 1000: {node}
+"""
+
+
+def _write_sleepers(cluster: WebServers) -> None:
+    for node, unit in product(NAMES, NAMES):
+        cluster.shell(node, f"install -Dm644 /dev/stdin /etc/systemd/system/on-{unit}.service", _SLEEPER)
+
+
+def _wait_for_sleepers(cluster: WebServers) -> None:
+    def runs(node: str) -> bool:
+        command = f"systemctl -q is-active on-{node} && ip -brief address"
+        return f"{_SLEEPERS[node]}/" in cluster.shell(node, command, check=False)
+
+    cluster.wait("each host runs its service", lambda: all(map(runs, NAMES)))
+
+
+class IdleTotemd(WebServers):
+    """totemd with default settings. Each host runs one service: a sleeping process with an address."""
+
+    costly_units = ("totemd", "totemd-files", "totemd-files-mount", "totemd-services")
+
+    def install(self) -> None:
+        """Create the cluster and the services, and wait until they run."""
+        for node in NAMES:
+            self.node(node).add_fuse()
+        self.create_cluster(NAMES, failure_timeout_s=None)
+        self.add_subnet()
+        _write_sleepers(self)
+        for node, ip in _SLEEPERS.items():
+            options = f"--unit on-{node}.service --address {ip}/24 --prefer {node}"
+            self.shell("hake", f"totemctl service add on-{node} {options}")
+        _wait_for_sleepers(self)
+
+
+class IdlePacemaker(Pacemaker):
+    """The services of `IdleTotemd` under pacemaker. sbd runs in pacemaker's unit."""
+
+    costly_units = ("corosync", "pacemaker")
+    cib = f"property stonith-watchdog-timeout={fencing.STONITH_WATCHDOG_TIMEOUT_S}s\n" + "".join(
+        _SLEEPER_CIB.format(node=node, ip=ip) for node, ip in _SLEEPERS.items()
+    )
+
+    def install(self) -> None:
+        """Create the cluster and the resources, and wait until they run."""
+        _write_sleepers(self)
+        super().install()
+        _wait_for_sleepers(self)
 
 
 Product = Totemd | Keepalived | Pacemaker

@@ -1,4 +1,4 @@
-"""Measures a cluster with many services from outside, for bench/services.py."""
+"""Measures a cluster with services from outside, for bench/services.py."""
 
 import time
 from collections.abc import Sequence
@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from totemd_lab import faults
-from totemd_lab.booted import others
+from totemd_lab.booted import BootedCluster, others
 from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.holders import Sample, copies, two_copies
 from totemd_lab.judges.services import Judge
+from totemd_lab.places import LabError
 
 _CALM_S = 10
 """Lets the work that follows a change end, such as the announcements of addresses."""
@@ -28,6 +29,17 @@ class Cost(NamedTuple):
     """The proportional set size of PID 1 and all of totemd's processes."""
 
 
+class UnitCost(NamedTuple):
+    """What all processes of a unit cost one host."""
+
+    mib: float
+    """Their proportional set size. The hosts share one kernel, so each pays a share of the programs' code."""
+    cpu_s: float
+    """A minute."""
+    wakeups: float
+    """A second. Threads that have ended are missing."""
+
+
 class Failover(NamedTuple):
     overlaps: int
     margins_s: list[float]
@@ -42,10 +54,41 @@ def _field(file: Path, key: str) -> int:
     return 0
 
 
+def _processes(cgroup: Path) -> list[Path]:
+    return [Path("/proc", pid) for file in cgroup.glob("**/cgroup.procs") for pid in file.read_text().split()]
+
+
+def _pss_mib(cgroup: Path) -> float:
+    return sum(_field(process / "smaps_rollup", "Pss:") for process in _processes(cgroup)) / 1024
+
+
 def _mib(host: Path) -> float:
-    files = [host / "init.scope/cgroup.procs", *host.glob("system.slice/totemd*/**/cgroup.procs")]
-    pids = [pid for file in files for pid in file.read_text().split()]
-    return sum(_field(Path("/proc", pid, "smaps_rollup"), "Pss:") for pid in pids) / 1024
+    return sum(map(_pss_mib, [host / "init.scope", *host.glob("system.slice/totemd*/")]))
+
+
+def _sleeps(cgroup: Path) -> dict[Path, int]:
+    """Return how often each thread has gone to sleep."""
+    threads = [thread for process in _processes(cgroup) for thread in process.glob("task/*/status")]
+    return {thread: _field(thread, "voluntary_ctxt_switches:") for thread in threads}
+
+
+def unit_costs(cluster: BootedCluster, units: Sequence[str], seconds: float) -> dict[str, list[UnitCost]]:
+    """Measure the service units for `seconds`. Return the cost of each on each host."""
+    cgroups = {unit: [host.cgroup / f"system.slice/{unit}.service" for host in cluster.nodes] for unit in units}
+    time.sleep(_CALM_S)
+    everything = [cgroup for each in cgroups.values() for cgroup in each]
+    slept = {cgroup: _sleeps(cgroup) for cgroup in everything}
+    used_us = {cgroup: _field(cgroup / "cpu.stat", "usage_usec") for cgroup in everything}
+    time.sleep(seconds)
+
+    def cost(cgroup: Path) -> UnitCost:
+        if not _processes(cgroup):
+            raise LabError(f"{cgroup} has no processes")
+        cpu_s = (_field(cgroup / "cpu.stat", "usage_usec") - used_us[cgroup]) / 1e6
+        wakeups = sum(max(0, count - slept[cgroup].get(thread, 0)) for thread, count in _sleeps(cgroup).items())
+        return UnitCost(_pss_mib(cgroup), cpu_s * 60 / seconds, wakeups / seconds)
+
+    return {unit: [*map(cost, each)] for unit, each in cgroups.items()}
 
 
 def idle_costs(cluster: DebianServers, seconds: float) -> dict[str, Cost]:
