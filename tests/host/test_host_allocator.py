@@ -53,6 +53,25 @@ def test_buffers_are_advised_to_use_huge_pages() -> None:
     assert ("hg" in done.stdout.split()) == os.path.exists("/sys/kernel/mm/transparent_hugepage")
 
 
+IDLE = """
+import ctypes
+from totemd.host.allocator import keep_memory, reserve_huge_pages
+
+keep_memory(48 << 20)
+reserve_huge_pages(40 << 20)
+for line in open("/proc/self/smaps"):
+    if line.startswith("Rss:"):
+        resident_kib = line.split()[1]
+    elif line.startswith("VmFlags:") and "hg" in line.split():
+        print(resident_kib)
+"""
+
+
+def test_an_idle_process_uses_no_page_that_could_become_huge() -> None:
+    done = subprocess.run([sys.executable, "-c", IDLE], capture_output=True, text=True, check=True)
+    assert set(done.stdout.split()) <= {"0"}
+
+
 TRIMMED = """
 import ctypes, re
 from totemd.host.allocator import keep_memory, reserve_huge_pages, trim_heap

@@ -84,7 +84,10 @@ def reserve_huge_pages(size: int) -> None:
         while library.sbrk(0) == begin and len(blocks) < size // MESSAGE_SIZE_MAX:
             blocks.append(library.malloc(MESSAGE_SIZE_MAX))
         library.mallopt(_TOP_PAD, RESERVE_BYTES)
+        # The kernel would turn the few pages that are in use here into huge ones, even in an idle process.
+        begin += 2 * MESSAGE_SIZE_MAX
         begin -= begin % mmap.PAGESIZE
-        library.madvise(ctypes.c_size_t(begin), ctypes.c_size_t(library.sbrk(0) - begin), MADV_HUGEPAGE)
+        length = max(0, library.sbrk(0) - begin)
+        library.madvise(ctypes.c_size_t(begin), ctypes.c_size_t(length), MADV_HUGEPAGE)
         for block in blocks:
             library.free(ctypes.c_size_t(block))
