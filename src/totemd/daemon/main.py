@@ -50,6 +50,7 @@ from totemd.host.shortage.preparation import prepare_for_shortage
 from totemd.host.shortage.sockets import resolve_in_reserved_threads
 from totemd.host.shortage.threads import in_thread, retry_in_thread
 from totemd.host.state import StateDirectory
+from totemd.host.ticks import next_tick
 from totemd.host.usage import CpuUsage
 from totemd.ids import NodeId
 from totemd.node import Node
@@ -112,7 +113,9 @@ DISK_CHECK_S = 30.0
 WRITE_OVERDUE_S = 5.0
 """After this long, an unfinished write of a state file is reported like a failed one."""
 
-MEMORY_CHECK_S = 5.0
+MEMORY_CHECK_S = 4.0
+"""A multiple of the status line's period, so that both need one wake-up."""
+GIVE_BACK_S = 5.0
 
 NEIGHBOURS_S = 1.0
 """Seconds between probing other hosts and reading their MAC addresses from the kernel's neighbour (ARP) table.
@@ -717,11 +720,12 @@ class Daemon:
         while True:
             if backlog.total_bytes:
                 backlog.fit_to(memory_bytes())
-            has_shrunk = backlog.take_shrinkage() > KEPT_BYTES
-            # By then, a client that was cut off has lost its connection, and with it its output.
-            await trio.sleep(MEMORY_CHECK_S)
-            if has_shrunk:
+            if backlog.take_shrinkage() > KEPT_BYTES:
+                # By then, a client that was cut off has lost its connection, and with it its output.
+                await trio.sleep(GIVE_BACK_S)
                 await in_thread(give_back_memory)
+            else:
+                await trio.sleep_until(next_tick(MEMORY_CHECK_S))
 
     def _want_programs(self, is_wanted: bool) -> None:
         flag = self._listener.path.with_name(WANTED_FLAG)

@@ -113,6 +113,8 @@ async def send_watchdog_and_status(summary: Callable[[], str]) -> None:
         return
     import trio
 
+    from totemd.host.ticks import next_tick
+
     watchdog_s = watchdog_period_s()
     period_s = STATUS_PERIOD_S if watchdog_s is None else min(STATUS_PERIOD_S, watchdog_s / WATCHDOG_SHARE)
     last_status = ""
@@ -124,7 +126,7 @@ async def send_watchdog_and_status(summary: Callable[[], str]) -> None:
             last_status = status
         if assignments:
             notify_service_manager(*assignments, wait_s=0)
-        await trio.sleep(period_s)
+        await trio.sleep_until(next_tick(period_s))
 
 
 def one_line(text: str) -> str:

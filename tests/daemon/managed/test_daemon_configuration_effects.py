@@ -29,7 +29,8 @@ class Files:
     """A fake disk that the test can stall or make fail."""
 
     def __init__(self) -> None:
-        self.file = Path("/etc/corosync/corosync.conf")
+        self.file = Path("/nonexistent/corosync.conf")
+        self.checks = 0
         self.done: list[str] = []
         self.key_rings: list[bytes | None] = []
         self.may_go = threading.Event()
@@ -61,6 +62,7 @@ class Files:
         return ("not here",)
 
     def check_file(self) -> FileState:
+        self.checks += 1
         return self.state
 
 
@@ -238,6 +240,41 @@ async def test_a_manual_edit_and_its_revert_are_each_logged_once(world: World, n
     logged = world.logged()
     assert logged.count("f differs from version 1: this node keeps using the current version") == 1
     assert logged.count("f matches the cluster's current configuration again") == 1
+
+
+async def start_watching(world: World, nursery: trio.Nursery, directory: Path) -> None:
+    world.files.file = directory / "etc" / "corosync.conf"
+    world.files.file.parent.mkdir()
+    world.files.file.write_text("agreed")
+    nursery.start_soon(world.keeper.run)
+    await world.until(lambda: world.files.checks > 0)
+    await trio.sleep(0.1)
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("cause", ["edit", "failed write"])
+async def test_the_file_is_checked_only_after_an_event(
+    world: World, nursery: trio.Nursery, tmp_path: Path, cause: str
+) -> None:
+    await start_watching(world, nursery, tmp_path)
+    assert world.files.checks == 1
+    world.files.state = FileState("f", edited=True, problem="differs from version 1")
+    if cause == "edit":
+        world.files.file.write_text("edited")
+    else:
+        world.files.failures.append(MachineError("the disk is full"))
+        world.keeper.perform(WriteConfiguration("new", None))
+    await world.until(lambda: world.keeper.state.edited)
+
+
+@pytest.mark.trio
+async def test_a_change_without_an_event_is_noticed_too(
+    world: World, nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(configuration_keeper, "UNCHANGED_CHECK_S", 0.3)
+    await start_watching(world, nursery, tmp_path)
+    world.files.state = FileState("f", edited=True, problem="differs from version 1")
+    await world.until(lambda: world.keeper.state.edited)
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")

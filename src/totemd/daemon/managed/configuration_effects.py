@@ -5,7 +5,7 @@ configurations are parsed in separate tasks, because that may involve name looku
 """
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from math import inf
 from typing import Final, TypeAlias
@@ -17,13 +17,17 @@ from totemd.daemon.managed.configuration_files import ConfigurationFiles, FileSt
 from totemd.daemon.witness.client import WitnessClient
 from totemd.daemon.witness.objections import witness_objection
 from totemd.errors import MachineError, TotemdError
+from totemd.host.file_watch import FileWatch
 from totemd.host.logs import Logger
 from totemd.host.shortage.threads import in_thread
+from totemd.host.ticks import next_tick
 from totemd.node import Node
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 
 FILE_CHECK_S: Final = 2.0
-"""Interval for checking whether corosync.conf has been edited by hand or removed."""
+"""The longest time until the daemon notices that corosync.conf has been edited by hand or removed."""
+UNCHANGED_CHECK_S: Final = 30.0
+"""How long the daemon relies on the kernel to report such a change."""
 
 RETRY_S: Final = 1.0
 """The delay before the first retry of a failed write of corosync.conf or the key file."""
@@ -72,6 +76,8 @@ class ConfigurationWriter:
         self._send, self._receive = trio.open_memory_channel[StoreChange | WriteConfiguration](WAITING_MAX)
         self._send_check, self._receive_check = trio.open_memory_channel[CheckConfiguration](WAITING_MAX)
         self._disk_lock = trio.Lock()
+        self._until_write = trio.CancelScope()
+        """The wait for a change of corosync.conf. A failed write changes no file, but makes it outdated."""
         self._pending = 0
         """The number of writes queued for the disk, including the one in progress."""
         self._failed_write: WriteConfiguration | None = None
@@ -124,6 +130,7 @@ class ConfigurationWriter:
                     await self._store(effect)
                 else:
                     await self._write(effect)
+            self._until_write.cancel()
             self._pending -= effect is not None
 
     async def _check(self, effect: CheckConfiguration) -> None:
@@ -195,11 +202,28 @@ class ConfigurationWriter:
         return ""
 
     async def _watch(self) -> None:
-        while True:
-            async with self._disk_lock:
-                with suppress(MachineError, OSError, MemoryError):
-                    self._compare(await in_thread(self._files.check_file, abandon_on_cancel=True))
-            await trio.sleep(FILE_CHECK_S)
+        with closing(FileWatch(self._files.file)) as watch:
+            while True:
+                self._until_write = trio.CancelScope()
+                if await self._check_file(watch):
+                    with self._until_write, trio.move_on_after(UNCHANGED_CHECK_S):
+                        await watch.wait()
+                # Not at once: an editor may have removed the file to write it anew, and the check would restore it.
+                await trio.sleep_until(next_tick(FILE_CHECK_S))
+
+    async def _check_file(self, watch: FileWatch) -> bool:
+        """Compare corosync.conf with the agreed version. Return whether all is well, and `watch` will see a change."""
+
+        def check() -> tuple[bool, FileState]:
+            return watch.renew(), self._files.check_file()
+
+        async with self._disk_lock:
+            watch.forget()
+            with suppress(MachineError, OSError, MemoryError):
+                is_watched, found = await in_thread(check, abandon_on_cancel=True)
+                self._compare(found)
+                return is_watched and not found.problem
+        return False
 
     def _compare(self, found: FileState) -> None:
         before, self.state = self.state, found

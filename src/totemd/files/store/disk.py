@@ -38,6 +38,7 @@ from totemd.host.boot import read_boot
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread
+from totemd.host.ticks import next_tick
 from totemd.record import replace
 from totemd.wire.epochs import epoch_of
 
@@ -358,7 +359,7 @@ class Disk:
 
     async def _keep_commit_point(self) -> None:
         while True:
-            with trio.move_on_after(SYNC_EVERY_S):
+            with trio.move_on_at(next_tick(SYNC_EVERY_S)):
                 await self._sync_wanted.wait()
             self._sync_wanted = trio.Event()
             await self._commit_point.sync()

@@ -15,6 +15,7 @@ from zlib import crc32
 import trio
 
 from totemd.host.shortage.threads import in_thread
+from totemd.host.ticks import next_tick
 
 SAVE_EVERY_S: Final = 2.0
 
@@ -66,7 +67,7 @@ class MarksFile:
         """
         try:
             while True:
-                await trio.sleep(SAVE_EVERY_S)
+                await trio.sleep_until(next_tick(SAVE_EVERY_S))
                 if current() != self.saved:
                     await in_thread(self.save, current())
         finally:
