@@ -1,11 +1,18 @@
-"""Identifiers that every layer shares: node ids and ring ids (protocol/, chapter "Packets")."""
+"""Identifiers that every layer shares: node ids and ring ids (protocol/, chapter "Packets"), and a few fixed names."""
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from totemd.record import record
 
 NodeId: TypeAlias = int
 """A node's 32-bit id. 0 means no node (or the quorum device in votequorum)."""
+
+WEB_USER: Final = "totemd-web"
+"""The user that runs this node's web UI."""
+
+# Must not change: released versions of totemd-files look for it, and refuse to use /private if they find it.
+HASH_ONLY_SUFFIX: Final = " alone"
+"""The suffix that marks a ring as authenticated but not encrypted in status output, as in "sha256 alone"."""
 
 
 @record

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
-from totemd.cli.deferred import defer
+from totemd.cli.deferred import UNUSED_BY_SERVERS, defer
 from totemd.config import Configuration
 from totemd.config.document import Document
 from totemd.config.nodes import address_advice
@@ -101,6 +101,7 @@ class _Parser(Parser):
 def main(arguments: list[str] | None = None) -> int:
     """Run `totemd` and return its exit status. User errors print one line, never a traceback."""
     prepare_streams()
+    defer(*UNUSED_BY_SERVERS)
     try:
         parser = _parser()
         options = parser.read_and_warn(arguments)

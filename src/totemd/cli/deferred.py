@@ -6,6 +6,10 @@ ssl and hmac load OpenSSL, which costs 5 MiB of resident memory and 4 % of the s
 import sys
 from importlib import import_module
 from types import ModuleType
+from typing import Final
+
+UNUSED_BY_SERVERS: Final = ("bz2", "lzma")
+"""argparse imports shutil, which imports these for archives."""
 
 
 class _Deferred(ModuleType):

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from totemd import __version__
+from totemd.cli.deferred import UNUSED_BY_SERVERS, defer
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.errors import MachineError, OperatorError
 from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
@@ -163,6 +164,7 @@ def _log(severity: str, text: str) -> None:
 def main() -> int:
     """Run `totemd-files` and return its exit status."""
     prepare_streams()
+    defer(*UNUSED_BY_SERVERS)
     try:
         arguments = _parser().read_and_warn()
         return {"serve": _serve, "mount": _mount, "guard": _guard}[arguments.command](arguments)
@@ -175,6 +177,8 @@ def main() -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
+    # trio imports these for networks, and the store has only Unix sockets.
+    defer("ssl", "idna")
     import trio
 
     from totemd.cli.files.store_hooks import HOOKS
@@ -256,6 +260,8 @@ def _summary(store: "FileStore") -> str:
 
 
 def _mount(arguments: argparse.Namespace) -> int:
+    # dataclasses imports it, but seldom uses it.
+    defer("inspect")
     from totemd.client.files import DEFAULT_SOCKET, SOCKET_VARIABLE
     from totemd.files.mount import process as mount
 

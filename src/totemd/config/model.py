@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Final, TypeAlias
 
 from totemd.errors import printable
+from totemd.ids import HASH_ONLY_SUFFIX as HASH_ONLY_SUFFIX
 from totemd.ids import NodeId
 from totemd.limits import NET_MTU_DEFAULT
 from totemd.record import record
@@ -17,10 +18,6 @@ WITNESS_EXPECTED_VOTES: Final = 3
 """The expected votes of a cluster with a witness, even while one of its two nodes is being replaced."""
 
 CmapValue: TypeAlias = int | float | str | bytes
-
-# Must not change: released versions of totemd-files look for it, and refuse to use /private if they find it.
-HASH_ONLY_SUFFIX: Final = " alone"
-"""The suffix that marks a ring as authenticated but not encrypted in status output, as in "sha256 alone"."""
 
 
 class CmapType(Enum):

@@ -13,15 +13,13 @@ from typing import Final, TypeAlias
 from totemd.config.document import Document, Table
 from totemd.config.model import AccessSettings, Configuration, ConfigWarning, NamedAccount
 from totemd.errors import ConfigError, printable
+from totemd.ids import WEB_USER as WEB_USER
 
 ResolveId: TypeAlias = Callable[[str], int]
 """A function from a user or group name to its id. It raises KeyError (LookupError) if there is none."""
 
 ENTRIES_MAX = 1000
 
-
-WEB_USER: Final = "totemd-web"
-"""The user that runs this node's web UI."""
 
 ALERTS_USER: Final = "totemd-alerts"
 """The user that runs the alert service."""

@@ -13,6 +13,8 @@ import msgpack
 
 from totemd.errors import BadPacket
 from totemd.files.core.messages import Member
+from totemd.files.core.mount_terms import MOUNT_PATH_MAX as MOUNT_PATH_MAX
+from totemd.files.core.mount_terms import MOUNT_PROBE_S as MOUNT_PROBE_S
 from totemd.files.core.operation_bytes import unpack
 from totemd.measures import ConnectionUsage, LockUser, reuse_s
 from totemd.measures import Flood as Flood
@@ -28,11 +30,8 @@ This limits the network traffic that a user can cause by running health checks.
 ERROR_CHARS_MAX: Final = 200
 LOCK_USERS_MAX: Final = 5
 
-MOUNT_PROBE_S: Final = 2.0
-"""The interval at which a mount's supervisor tests the mount, and tells the store."""
 MOUNT_SILENCE_S: Final = 6.0
 MOUNTS_MAX: Final = 8
-MOUNT_PATH_MAX: Final = 1024
 MOUNT_STATES: Final = ("answers", "failed", "stopped")
 
 

@@ -12,7 +12,7 @@ from totemd.client._files import connector
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
 from totemd.client.requests import Request
 from totemd.files.core.errors import ERRNOS
-from totemd.files.core.reads.waiting import PLAIN_WAIT_S
+from totemd.files.core.mount_terms import PLAIN_WAIT_S
 from totemd.files.reserved import MOUNT_ROLE
 
 T = TypeVar("T")

@@ -10,7 +10,6 @@ import errno
 import fcntl
 import os
 import shutil
-import tempfile
 import time
 import zlib
 from collections.abc import Callable, Iterator
@@ -201,6 +200,9 @@ def _protect_unmounted(directory: Path, *, move_aside: bool) -> None:
 
 
 def _move_aside(directory: Path) -> None:
+    # Imported here: only the `guard` command needs it, and the mount would keep it in memory.
+    import tempfile
+
     prefix = f"{directory.name}{_LOCAL_FILES_INFIX}{time.strftime('%Y%m%d-%H%M%S')}-"
     # Only root may enter it.
     aside = Path(tempfile.mkdtemp(prefix=prefix, dir=directory.parent))

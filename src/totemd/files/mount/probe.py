@@ -15,7 +15,7 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import as_map
 from totemd.client.requests import Request
 from totemd.errors import printable
-from totemd.files.core.survey import MOUNT_PATH_MAX, MOUNT_PROBE_S
+from totemd.files.core.mount_terms import MOUNT_PATH_MAX, MOUNT_PROBE_S
 from totemd.files.mount.mountpoint import FILES, mounted_source
 
 UNIT: Final = "totemd-files-mount.service"

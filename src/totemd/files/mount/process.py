@@ -9,6 +9,7 @@ killed too, the stale mount is removed at the next start.
 
 import ctypes
 import errno
+import gc
 import os
 import signal
 from collections.abc import Callable
@@ -24,6 +25,7 @@ from totemd.files.mount.probe import MountProbe
 from totemd.files.mount.reclaim import Reclaimer
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.threads import STOP_SIGNALS, Threads, who
+from totemd.host.allocator import share_one_heap
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.portability import system_call
 
@@ -44,6 +46,9 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
     Raise MachineError or OperatorError if mounting fails or the server process exits unexpectedly.
     """
     uid, gid = _store_owner(socket)
+    share_one_heap()
+    # The two processes share their pages until one writes to them, and a garbage collection writes to every object.
+    gc.freeze()
     with MountProbe(directory, socket) as probe, closing(Reclaimer(directory, log)) as reclaimer:
         _supervise(directory, socket, uid, gid, log, ready, probe, reclaimer)
 

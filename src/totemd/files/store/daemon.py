@@ -29,8 +29,8 @@ from totemd.client.requests import Request
 from totemd.client.sockets import new_socket
 from totemd.files.store.readiness import Readiness
 from totemd.host.shortage.failures import SHORTAGES
-from totemd.ipc.native.access import FILES, LOCKS, SURVEY
 from totemd.ipc.native.frames import encode_frame, frame_head
+from totemd.ipc.native.reserved_groups import FILES, LOCKS, SURVEY
 from totemd.limits import FILES_BUFFER_BYTES
 from totemd.packed import bytes_head
 from totemd.record import record

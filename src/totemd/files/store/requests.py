@@ -7,7 +7,6 @@ from typing import Any, Final, TypeAlias
 
 from totemd.client.api_tokens import ApiToken
 from totemd.client.protocol import COMMAND_CLIENT
-from totemd.config.uidgid import WEB_USER
 from totemd.files.core.entry import DIRECTORY, FILE, LINK
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import Acquire, Change, Operation, Release
@@ -23,6 +22,7 @@ from totemd.files.store.arguments import (
 )
 from totemd.files.store.audit import Author, Edit, audit_text
 from totemd.files.store.store import FileStore
+from totemd.ids import WEB_USER
 from totemd.ipc.native.arguments import Argument, Arguments
 from totemd.record import record
 from totemd.services.history.event import EventKind

@@ -18,7 +18,6 @@ from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import CmapChanged, Event
 from totemd.client.versions import version_in
-from totemd.config.model import HASH_ONLY_SUFFIX
 from totemd.errors import BadPacket
 from totemd.files.core import VERSION_ENTRY
 from totemd.files.core.effects import (
@@ -61,7 +60,8 @@ from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.secrets.copies import Copies
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
-from totemd.ipc.native.access import FILES, LOCKS, SURVEY
+from totemd.ids import HASH_ONLY_SUFFIX
+from totemd.ipc.native.reserved_groups import FILES, LOCKS, SURVEY
 from totemd.measures import ConnectionUsage, LockUser, SlowOperations
 from totemd.record import replace
 from totemd.releases import release_of

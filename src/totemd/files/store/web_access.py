@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from totemd.config.uidgid import WEB_USER
 from totemd.files.core.errors import FileError
 from totemd.files.reserved import WEB_KEY
 from totemd.files.store.requests import Answer, Handler, Request
 from totemd.host.shortage.threads import in_thread
+from totemd.ids import WEB_USER
 from totemd.ipc.native.arguments import BYTES, Argument, Arguments, Kind
 
 

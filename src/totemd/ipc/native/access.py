@@ -21,23 +21,13 @@ from typing import Final
 from totemd.config.model import AccessSettings
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.ports import Credentials
+from totemd.ipc.native.reserved_groups import FILES as FILES
+from totemd.ipc.native.reserved_groups import LOCKS as LOCKS
+from totemd.ipc.native.reserved_groups import RESERVED as RESERVED
+from totemd.ipc.native.reserved_groups import SURVEY as SURVEY
 from totemd.services.cmap.rules import decides_quorum, is_administrative
 
 ROOT_UID = 0
-
-RESERVED: Final = b"totemd."
-"""Name prefix of the process groups that totemd's own programs use."""
-
-FILES: Final = RESERVED + b"files"
-"""The CPG group that carries the messages of the replicated file system."""
-
-# By joining, a process declares that it renews its own clients' locks, and that it will not expire the locks of the
-# other group members' clients.
-LOCKS: Final = RESERVED + b"locks"
-"""The CPG group in which the file system daemons (totemd-files) agree on how cluster locks expire."""
-
-SURVEY: Final = RESERVED + b"survey"
-"""The CPG group in which the file system daemons report the state of their replicas, for the health checks."""
 
 # The user configured for alerts may join this group even with read-only access.
 ALERTS: Final = b"totemd.alerts"

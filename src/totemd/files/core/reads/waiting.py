@@ -12,12 +12,10 @@ from typing import Final
 from totemd.files.core.effects import Committed, Effect, ReadReady, Send, SendUnicast
 from totemd.files.core.fragments import split
 from totemd.files.core.messages import CommitPoint, Member, Poll, Position, encode_message
+from totemd.files.core.mount_terms import PLAIN_WAIT_S as PLAIN_WAIT_S
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.round import FEW_STORES, Peer
 from totemd.files.core.state import State, Stored
-
-PLAIN_WAIT_S: Final = 5.0
-"""How long a plain read waits if the other stores are silent. It then gets what this store knows to be committed."""
 
 POLL_AGAIN_S: Final = 0.02
 """The time until an unanswered poll is repeated, to all stores. It doubles up to `POLL_AGAIN_MAX_S`."""
