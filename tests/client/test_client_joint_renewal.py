@@ -38,7 +38,7 @@ class World:
 
     def __init__(self, patch, fates=("answered",)):
         self.now = 0.0
-        self.offered = {}
+        self.ticks = {}
         self.sent = Counter()
         self.leases = []
         self.granted_until = {}
@@ -130,7 +130,7 @@ class World:
 
 LENGTHS = st.sampled_from([0.5, 1.0, 3.0, 20.0])
 # Some pauses end during a joint extension.
-PAUSES = st.floats(0, 1) | st.sampled_from([0.1, 0.2, 0.6]).map(lambda lead_s: lead_s + TRIP_S / 3)
+PAUSES = st.floats(0, 1) | st.sampled_from([0.125, 0.5, 4.0, TRIP_S / 3, 0.5 + TRIP_S / 3])
 ACTIONS = st.sampled_from(["take", "take", "release", "revoke", "restart"])
 
 
@@ -155,25 +155,23 @@ def test_no_lease_outlasts_its_grant_or_is_renewed_late_or_shares_a_loss(lengths
                 last_believed[lease] = world.granted_until[lease.token]
                 getattr(world, action)(lease)
         world.run(11)
-        assert set(world.offered) == set(world.leases) - set(last_believed)
+        assert set(world.ticks) == set(world.leases) - set(last_believed)
         for lease in world.leases:
             assert lease.is_held() == (lease not in last_believed)
         for lease, granted_until in last_believed.items():
             assert lease._expires_at <= granted_until
 
 
-@given(st.lists(st.floats(0, 3), min_size=2, max_size=8))
-def test_leases_of_one_length_fall_into_step(pauses):
+@given(st.lists(st.tuples(st.floats(0, 3), st.floats(10, 100)), min_size=2, max_size=8))
+def test_leases_of_any_age_and_length_share_the_requests_of_the_shortest(others):
     with pytest.MonkeyPatch.context() as patch:
         world = World(patch)
-        for pause_s in pauses:
-            world.take(10)
+        for pause_s, lease_s in [(0.3, 10), (0.3, 10), *others]:
+            world.take(lease_s)
             world.run(pause_s)
-        world.run(20)
-        world.sent.clear()
-        world.run(20)
+        world.run(40)
         assert world.sent.keys() == {"lock_extend"}
-        assert world.sent["lock_extend"] <= 11
+        assert world.sent["lock_extend"] <= world.now / 2
 
 
 def test_a_short_lease_does_not_set_the_pace_of_long_ones(monkeypatch):
@@ -258,7 +256,7 @@ def test_a_real_store_gets_few_requests_and_keeps_all_leases(lonely, monkeypatch
             wait_for_renewals(leases, 1)
         asked.clear()
         wait_for_renewals(leases, 2)
-        assert asked["lock_extend"] <= 12
+        assert 0 < asked["lock_extend"] < len(leases) / 2
         assert (asked["lock_renew"] >= len(leases)) == (store == "older")
 
     monkeypatch.setattr(server, "find_request", counting)

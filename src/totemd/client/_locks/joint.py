@@ -1,4 +1,4 @@
-"""Extends all leases of a client together, shortly before the first of them would be renewed by itself.
+"""Extends all leases of a client together, at regular ticks that come before their own renewals.
 
 Nothing depends on success. A lease that is not extended in time is still renewed by its own request, and only that
 request decides whether it is lost. This also serves stores that do not know `lock_extend`.
@@ -6,6 +6,7 @@ request decides whether it is lost. This also serves stores that do not know `lo
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
+from math import floor, log2
 from typing import TYPE_CHECKING, Any, Final
 
 from totemd.client import files
@@ -19,53 +20,50 @@ if TYPE_CHECKING:
 RENEW_SHARE: Final = 1 / 4
 """The fraction of a lease after which it is renewed by itself."""
 
-LEAD_SHARE: Final = 1 / 5
-"""The fraction of a lease after which it starts a joint extension."""
-
-JOIN_SHARE: Final = 1 / 16
-"""The fraction of a lease after which it takes part in one, so that a short lease does not set the pace of all.
-
-It is small enough that two leases of one length always fall into step.
-"""
+TICK_SHARE: Final = 1 / 5
+"""The longest time between two extensions, as a fraction of the lease. The reply has until RENEW_SHARE."""
 
 
 @contextmanager
 def taking_part(keeper: Keeper, lease: "Lease") -> Iterator[None]:
     """Let `lease` be extended together with the keeper's other leases."""
-    keeper.offered[lease] = None
+    keeper.ticks[lease] = _next_tick(lease, lease._expires_at - lease.lease_s)
     try:
         yield
     finally:
         # A fork empties the map.
-        keeper.offered.pop(lease, None)
+        keeper.ticks.pop(lease, None)
 
 
 def tend(keeper: Keeper, lease: "Lease") -> float:
-    """Start a joint extension if `lease` calls for one.
+    """Start a joint extension if the tick of `lease` has come.
 
     Return the seconds until the next call, or 0 if the lease has to be renewed by itself now.
     """
-    if lead_s := _until_s(lease, LEAD_SHARE):
-        return lead_s
-    if lease.is_held() and keeper.offered[lease] != lease._expires_at:
-        _start(keeper)
-    return _until_s(lease, RENEW_SHARE)
+    if not lease.is_held():
+        return 0.0
+    now = clock()
+    if keeper.ticks[lease] <= now:
+        _start(keeper, now)
+    renewal_s = max(0.0, lease.left_s - lease.lease_s * (1 - RENEW_SHARE))
+    return min(renewal_s, keeper.ticks[lease] - now)
 
 
-def _until_s(lease: "Lease", share: float) -> float:
-    """Return the seconds until `share` of the lease has passed."""
-    return max(0.0, lease.left_s - lease.lease_s * (1 - share))
+def _next_tick(lease: "Lease", now: float) -> float:
+    # Ticks are multiples of a power of two on the host's clock. So those of all lengths and of all clients coincide,
+    # and the store wakes and asks its daemon once for many.
+    period_s = 2.0 ** floor(log2(lease.lease_s * TICK_SHARE))
+    return (now // period_s + 1) * period_s
 
 
-def _start(keeper: Keeper) -> None:
-    ripe = []
-    for lease, offered in list(keeper.offered.items()):
-        if offered != lease._expires_at and not _until_s(lease, JOIN_SHARE) and lease.is_held():
-            keeper.offered[lease] = lease._expires_at
-            ripe.append(lease)
-    if len(ripe) > 1:
-        for first in range(0, len(ripe), files.EXTENDED_MAX):
-            keeper.start(Job(_extend(ripe[first : first + files.EXTENDED_MAX])))
+def _start(keeper: Keeper, now: float) -> None:
+    due = [lease for lease, tick in keeper.ticks.items() if tick <= now]
+    for lease in due:
+        keeper.ticks[lease] = _next_tick(lease, now)
+    held = [lease for lease in due if lease.is_held()]
+    if len(held) > 1:
+        for first in range(0, len(held), files.EXTENDED_MAX):
+            keeper.start(Job(_extend(held[first : first + files.EXTENDED_MAX])))
 
 
 def _extend(leases: list["Lease"]) -> Generator[Step, Any, None]:

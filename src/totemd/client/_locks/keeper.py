@@ -109,8 +109,8 @@ class Keeper:
         """The pipe that wakes the thread; None while no thread runs."""
         self._connections: dict[str, BlockingConnection] = {}
         self._idle_until = 0.0
-        self.offered: dict[Any, float | None] = {}
-        """The leases that renew automatically, each with the expiry that it had when it last joined an extension.
+        self.ticks: dict[Any, float] = {}
+        """The leases that renew automatically, each with the time of its next joint extension.
 
         Only the thread that times the renewals uses this: the keeper's, or the event loop's.
         """
