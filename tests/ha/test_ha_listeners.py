@@ -161,6 +161,8 @@ SOCKETS = st.lists(
         st.sampled_from([53, 80, 40000]),
         st.integers(1, 9),
         st.sampled_from([IPPROTO_TCP, IPPROTO_UDP]),
+        # A socket that is bound to the loopback interface cannot serve, whatever its address.
+        interface=st.just(0),
     ),
     max_size=3,
 )
