@@ -1130,6 +1130,7 @@ MOVED_NAMES = {
     "ha.storage.drbd.watch": {"ha.runner.watches.drbd_watch": "POLL_S"},
     "host.addresses": {
         "ha.runner.floating": "FOREVER",
+        "host.address_monitor": "NOTICES_MAX RTMGRP_IPV4_IFADDR RTMGRP_IPV6_IFADDR RTMGRP_LINK",
         "host.netlink": "IFA_ADDRESS IFA_CACHEINFO IFA_FLAGS IFA_F_NODAD IFA_F_NOPREFIXROUTE IFA_LOCAL NLMSG_DONE "
         "NLMSG_ERROR NLM_F_ACK NLM_F_CREATE NLM_F_DUMP NLM_F_REPLACE NLM_F_REQUEST RTM_DELADDR RTM_GETADDR "
         "RTM_GETNEIGH RTM_NEWADDR",

@@ -80,6 +80,32 @@ async def test_a_refused_entry_is_withdrawn_and_tried_again_while_the_polls_go_o
     assert daemon.polls == [(at, True) for at in range(0, 13, 2)]
 
 
+async def test_slow_replies_do_not_delay_later_polls_and_a_new_entry_waits_for_one_at_most(autojump_clock, monkeypatch):
+    class Slow(Daemon):
+        async def persist(self, request):
+            await trio.sleep(0.25)
+            return await super().persist(request)
+
+    daemon = Slow(monkeypatch)
+    await daemon.serve(7, lambda: b"b" if trio.current_time() > 2.5 else b"a")
+    assert [at for at, _ in daemon.polls] == [0.5, 2.25, 4.25, 6.25]
+    assert daemon.entries == [(0, b"a"), (4, b"b")]
+
+
+async def test_only_a_changed_reply_is_decoded_again(autojump_clock, monkeypatch):
+    class Encoding(Daemon):
+        async def persist(self, request):
+            if request.do != "lease_poll":
+                return None
+            leases.append(request.decode({"term": "t", "quorate": len(leases) < 2, "present": {}}))
+            return leases[-1]
+
+    leases = []
+    await Encoding(monkeypatch).serve(5)
+    assert [lease.quorate for lease in leases] == [True, True, False]
+    assert leases[0] is leases[1]
+
+
 @pytest.mark.parametrize(("version", "joins"), [("0.3.0", False), ("99.0.0", True)])
 async def test_a_runner_needs_a_recent_daemon(autojump_clock, monkeypatch, version, joins):
     daemon = Daemon(monkeypatch, version=version)

@@ -182,7 +182,9 @@ class Connection:
         sent_at = time.time()
         try:
             with self.reading(), nullcontext() if timeout_s is None else anyio.move_on_after(timeout_s):
-                await self._send(frame, at_once=at_once)
+                # A lone request has none to share a write with, so it need not wait for the writing task.
+                if len(self._waiters) > 1 or not self._send_now(frame):
+                    await self._send(frame, at_once=at_once)
                 await waiter.done.wait()
             if waiter.reply is None:
                 raise self.failure or self._protocol.timed_out(request, timeout_s or 0.0)
@@ -223,7 +225,12 @@ class Connection:
         # reported to the application yet.
         if self._outbox or self._is_sending or self.failure is not None or self.refused is not None:
             return False
-        frame = self._protocol.post(request)
+        return self._send_now(self._protocol.post(request))
+
+    def _send_now(self, frame: bytes) -> bool:
+        """Begin to send a frame, unless another is ahead of it or the socket is full. Return whether it has begun."""
+        if self._outbox or self._is_sending:
+            return False
         taken = self._stream.send_now(frame)
         if 0 < taken < len(frame):
             self._outbox.append(frame[taken:])

@@ -8,6 +8,8 @@ All times are those of `clock`, which is not slewed, and keeps running while the
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
+from math import floor
 from pathlib import PurePosixPath
 from typing import Final, NoReturn, TypeAlias, TypeVar
 
@@ -63,7 +65,8 @@ async def poll_lease(
     This process registers as a candidate by joining the cpg group `prefix` + `instance`. It reconnects as needed.
 
     - `instance` is this process's unique id.
-    - `interval()` returns the number of seconds between polls.
+    - `interval()` returns the number of seconds between polls. They fall on its multiples on the event loop's
+      clock, so that other periodic work can share their wake-ups.
     - `timeout_s` is how long totemd waits for the next poll before it closes the connection.
     - `polled(reply, sent_at, now)` is called after each poll.
     - `failed(error)` is called after each error. If that ends the connection, `polled` first gets an empty reply, so
@@ -72,37 +75,74 @@ async def poll_lease(
     """
     while True:
         try:
-            async with open_client(socket, name="contender") as client, _announcing(client, entry, interval, failed):
+            async with (
+                open_client(socket, name="contender") as client,
+                _announcing(client, entry, failed) as compare_entry,
+            ):
                 if "lease_poll" not in client.welcome.features:
                     raise ProtocolError("the running totemd is too old for services and elections: upgrade it")
                 # Closing the connection leaves the group, without the wait for a reply that `join` has at its end.
                 await client.persist(requests.cpg_join(prefix + instance.encode()))
                 lease = LeaseState()
+                polls = _Polls(prefix, instance, timeout_s)
                 while True:
+                    compare_entry()
                     sent_at, own = clock(), None if lease.marks is None else marks()
-                    lease = await client.persist(requests.lease_poll(prefix, instance, timeout_s, own))
+                    lease = await client.persist(polls.request(own))
                     polled(lease, sent_at, clock())
-                    await anyio.sleep(interval() if lease.present is not None else min(interval(), RETRY_S))
+                    if lease.present is None:
+                        await anyio.sleep(min(interval(), RETRY_S))
+                    else:
+                        await anyio.sleep_until(_next_multiple(interval()))
         except TotemdClientError as error:
             polled(LeaseState(), clock(), clock())
             failed(error)
         await anyio.sleep(RETRY_S)
 
 
+class _Polls:
+    """Makes the requests of one connection. Nearly every reply repeats the last, and is then not decoded again."""
+
+    def __init__(self, prefix: bytes, instance: str, timeout_s: float) -> None:
+        self._make = partial(requests.lease_poll, prefix, instance, timeout_s)
+        self._last: tuple[object, LeaseState] | None = None
+
+    def request(self, marks: int | None) -> requests.Request[LeaseState]:
+        plain = self._make(marks)
+
+        def decode(reply: object) -> LeaseState:
+            if self._last is None or reply != self._last[0]:
+                self._last = reply, plain.decode(reply)
+            return self._last[1]
+
+        return requests.Request(plain.do, plain.arguments, decode)
+
+
+def _next_multiple(interval_s: float) -> float:
+    # The division may round a multiple down.
+    return (floor(anyio.current_time() / interval_s + 1e-6) + 1) * interval_s
+
+
 @asynccontextmanager
 async def _announcing(
-    client: Client, entry: Callable[[], bytes] | None, interval: Callable[[], float], failed: Failed
-) -> AsyncIterator[None]:
+    client: Client, entry: Callable[[], bytes] | None, failed: Failed
+) -> AsyncIterator[Callable[[], None]]:
     """Set a runner's entries before it joins its group, or it would count as too old.
 
     Then keep them up to date in a task of its own, because a change waits for the ring, and a poll must not.
+    Yield a function that wakes this task if `entry()` has changed.
     """
     if entry is None:
-        yield
+        yield lambda: None
         return
     if is_too_old(client.welcome.version):
         raise ProtocolError(f"the running totemd is older than release {PREVIOUS}: upgrade and restart it")
     published: dict[str, bytes] = {}
+    outdated = anyio.Event()
+
+    def compare_entry() -> None:
+        if entry() != published.get(RUNNER_ENTRY):
+            outdated.set()
 
     async def publish() -> bool:
         """Set the entries that have changed. Return False if the daemon refuses one, as when the record is full."""
@@ -122,17 +162,21 @@ async def _announcing(
         return True
 
     async def keep_publishing() -> None:
+        nonlocal outdated
         with suppress(TotemdClientError):
             while True:
-                is_accepted = await publish()
-                await anyio.sleep(interval() if is_accepted else ENTRY_RETRY_S)
+                outdated = anyio.Event()
+                if await publish():
+                    await outdated.wait()
+                else:
+                    await anyio.sleep(ENTRY_RETRY_S)
 
     await publish()
     failure = None
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(keep_publishing)
         try:
-            yield
+            yield compare_entry
         except Exception as error:
             # The task group would wrap it.
             failure = error

@@ -32,6 +32,8 @@ WEB_FEATURE: Final = "web_certificates"
 
 SECRET_LABEL: Final = b"# The web authority of a totemd cluster. Not for API tokens.\n"
 """The only sign of a secret that a store of 0.4.0 knows. So totemd begins its own secrets with it."""
+TOKEN_AUTHOR: Final = "token "
+"""The stored author of an API token's change begins with this. Runners of all releases rely on it."""
 
 # The roles that a client can declare in its hello. They prevent accidents, and are no credentials.
 RUNNER_ROLE: Final = "runner"

@@ -12,8 +12,7 @@ from totemd.client._files import Files, files_at
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry, author
 from totemd.errors import OperatorError, printable
-from totemd.files.core.rights import TOKEN_AUTHOR
-from totemd.files.reserved import APPROVALS, GUESTS, SECRET_LABEL
+from totemd.files.reserved import APPROVALS, GUESTS, SECRET_LABEL, TOKEN_AUTHOR
 from totemd.files.trust import private_directory
 from totemd.written import decode_text
 

@@ -20,6 +20,7 @@ from totemd.files.core.steps import (
     Step,
 )
 from totemd.files.core.tree import Rights, TreeQueries
+from totemd.files.reserved import TOKEN_AUTHOR as TOKEN_AUTHOR
 from totemd.record import record, replace
 
 READ: Final = 4
@@ -34,8 +35,6 @@ The limit exists because all replicas are blocked while they apply the transacti
 
 AUTHOR_PREFIX: Final = "by:"
 """A change carries its author as a last group name, which older replicas can decode. No real group has a colon."""
-TOKEN_AUTHOR: Final = "token "
-"""The stored author of an API token's change begins with this. Runners of all releases rely on it."""
 
 
 @record

@@ -19,7 +19,7 @@ from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, Un
 from totemd.ha.runner.neighbours import Arp, Discovery
 from totemd.ha.runner.uplinks import Flaps, Uplink, Wiring, flapping, no_uplink
 from totemd.host import netlink
-from totemd.host.addresses import AddressMonitor
+from totemd.host.address_monitor import AddressMonitor
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 

@@ -10,6 +10,7 @@ from jeepney import DBusAddress, HeaderFields, MessageType, new_method_call
 from jeepney.auth import BEGIN, make_auth_external
 from jeepney.low_level import calc_msg_size
 
+from totemd.ha.runner.pacing import with_poll
 from totemd.ha.runner.properties import body_start, decode_body, decode_header, decode_properties
 from totemd.host.clock import clock
 
@@ -108,7 +109,7 @@ class Bus:
     async def _ping(self) -> None:
         # Counting rounds instead of seconds keeps a stall of this process from being blamed on systemd.
         while True:
-            await trio.sleep(PING_S)
+            await trio.sleep_until(with_poll(PING_S))
             self._missed_pings += 1
             if self._missed_pings == 2:
                 self.send(MANAGER.with_interface("org.freedesktop.DBus.Peer"), "Ping")

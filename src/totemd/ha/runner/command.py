@@ -1,6 +1,7 @@
 """The command-line entry point of `totemd-services`, the process that runs highly available services."""
 
 import atexit
+import gc
 import os
 import signal
 import socket
@@ -135,6 +136,9 @@ def _run(device: Path) -> None:
     # The unit ends the services if the runner dies, and ensures that a host has only one runner.
     if systemctl("show", "--value", "--property=MainPID", RUNNER_UNIT).stdout.strip() != str(os.getpid()):
         raise OperatorError(f"this command works only under systemd's supervision; use: systemctl start {RUNNER_UNIT}")
+    # A collection writes to every object, which would unshare the pages that the dead man's switch inherits.
+    gc.collect()
+    gc.freeze()
     deadman = Deadman()
     from totemd.ha.runner.process import serve
     from totemd.host.loop import run_trio

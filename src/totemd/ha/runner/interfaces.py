@@ -11,7 +11,7 @@ import trio
 
 from totemd.ha.runner.address_removal import read_marker, subnet
 from totemd.host import netlink
-from totemd.host.addresses import IFF_UP
+from totemd.host.address_monitor import IFF_UP
 from totemd.host.netlink import Assignment
 from totemd.record import record
 

@@ -17,7 +17,7 @@ from totemd.ha.core.model.inquiries import Neighbour
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
-from totemd.ha.runner.pacing import Pacer
+from totemd.ha.runner.pacing import Pacer, with_poll
 from totemd.ha.runner.scope import Request, Role, Scope, note_awaited, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import PROBE, Unit, is_manageable, template_of
@@ -330,7 +330,7 @@ class Inventory:
 
     async def _audit(self) -> None:
         while True:
-            await trio.sleep(AUDIT_S)
+            await trio.sleep_until(with_poll(AUDIT_S))
             await self._compare_files()
             if self._reload_refused:
                 self._must_reload = True

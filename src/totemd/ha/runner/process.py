@@ -30,7 +30,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.model.memory import capacity_mib
-from totemd.ha.core.model.paths import DEFINITIONS, ROOT
+from totemd.ha.core.model.paths import DEFINITIONS, FLAG, ROOT
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
 from totemd.ha.core.node.runner import Runner
@@ -61,7 +61,6 @@ from totemd.ha.runner.vetter import Vetter
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.watches.watchdog_watch import WatchdogWatch
 from totemd.ha.runner.workload import SystemdWorkload
-from totemd.ha.store.flag import FLAG
 from totemd.host import usage
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
@@ -214,6 +213,9 @@ class RunnerProcess:
         self._leftovers: dict[str, Leftover] = {}
         self._snapshot: Snapshot | None = None
         self._due = trio.Event()
+        self._sleep = trio.CancelScope()
+        """The main loop's wait for `_due`."""
+        self._lease = LeaseState()
         self._leaving = False
         self._has_news = True
         self._status = ""
@@ -230,35 +232,43 @@ class RunnerProcess:
         self._tasks.start_soon(self._deadman.run, self._deadman_changed)
         while True:
             self._due = trio.Event()
-            # A host's shutdown sends no second signal to a runner that is leaving already.
-            if self._leaving and os.access(host_files.GOING, os.F_OK):
-                self._runner.shutdown.is_poweroff = os.access(host_files.POWEROFF, os.F_OK)
-                self._runner.leave(SHUTTING_DOWN, Purpose.SHUTDOWN)
-            began = clock()
-            next_at = self._runner.step(began)
-            self._surveyor.forget(self._runner.stepped)
-            if self._to_kill:
-                self._deadman.kill(self._to_kill)
-                self._to_kill = []
-            # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
-            deadlines = [self._workloads[name].deadline for name in self._runner.awake]
-            self._deadman.set(*deadlines, watchdog_s=self._watchdog.timeout_s)
-            is_status_due = self._has_news and (len(self._workloads) <= NAMED_MAX or began >= self._count_at)
-            if is_status_due or self._leaving or len(self._workloads) != len(self._runner.services):
-                self._count_at = began + COUNT_S
-                self._has_news = False
-                for name in self._workloads.keys() - self._runner.services.keys():
-                    del self._workloads[name]
-                self._show_status()
-            if self._may_exit():
-                break
-            spent_s = clock() - began
-            with trio.move_on_after(max(0, sleep_s(next_at - clock()))):
+            with trio.CancelScope() as self._sleep:
+                began = clock()
+                self._step()
+                if self._may_exit():
+                    break
+                spent_s = clock() - began
                 if spent_s > COSTLY_STEP_S and len(self._workloads) > NAMED_MAX:
                     await trio.sleep(min(8 * spent_s, REST_MAX_S))
                 await self._due.wait()
+        # A poll that is answered now must not cause another step.
+        self._due.set()
         if all(one.stopped for one in self._runner.services.values() if one.ownership.watchdog_s):
             self._watchdog.disarm()
+
+    def _step(self) -> None:
+        """Call `Runner.step`, pass its deadlines on, and have the main loop wake when the next is due."""
+        # A host's shutdown sends no second signal to a runner that is leaving already.
+        if self._leaving and os.access(host_files.GOING, os.F_OK):
+            self._runner.shutdown.is_poweroff = os.access(host_files.POWEROFF, os.F_OK)
+            self._runner.leave(SHUTTING_DOWN, Purpose.SHUTDOWN)
+        began = clock()
+        next_at = self._runner.step(began)
+        self._surveyor.forget(self._runner.stepped)
+        if self._to_kill:
+            self._deadman.kill(self._to_kill)
+            self._to_kill = []
+        # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
+        deadlines = [self._workloads[name].deadline for name in self._runner.awake]
+        self._deadman.set(*deadlines, watchdog_s=self._watchdog.timeout_s)
+        is_status_due = self._has_news and (len(self._workloads) <= NAMED_MAX or began >= self._count_at)
+        if is_status_due or self._leaving or len(self._workloads) != len(self._runner.services):
+            self._count_at = began + COUNT_S
+            self._has_news = False
+            for name in self._workloads.keys() - self._runner.services.keys():
+                del self._workloads[name]
+            self._show_status()
+        self._sleep.deadline = trio.current_time() + max(0, sleep_s(next_at - clock()))
 
     def _wake(self) -> None:
         self._due.set()
@@ -506,7 +516,13 @@ class RunnerProcess:
                 (host_files.ENDING.unlink if was_ending else host_files.ENDING.touch)()
         if self._runner.shutdown.must_power_off and not was_told:
             self._tasks.start_soon(self._power_off)
-        self._wake()
+        has_news = lease != self._lease
+        self._lease = lease
+        if has_news or self._due.is_set() or self._leaving or not self._workloads:
+            self._wake()
+        else:
+            # This is an idle runner's usual step, and a switch to the main loop would cost as much again.
+            self._step()
 
     async def _power_off(self) -> None:
         _log("powering off this host, because an administrator is shutting the cluster down")

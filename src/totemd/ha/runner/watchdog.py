@@ -87,6 +87,8 @@ class Watchdog:
 
         After a restart, it shows that totemd armed the device, not another program, and so must disarm it.
         """
+        self._may_be_armed = True
+        """False once the marker is known to be absent. Only this object could create it again."""
         self._descriptor: int | None = None
         self._timeout_s = 0
         self._scope = run / _SCOPE
@@ -145,7 +147,8 @@ class Watchdog:
         The countdown lasts at most `timeout_s` seconds. A `timeout_s` of 0 disarms the device.
         """
         if self._descriptor is None:
-            if not (timeout_s or self._armed.exists()):
+            self._may_be_armed = bool(timeout_s) or (self._may_be_armed and self._armed.exists())
+            if not self._may_be_armed:
                 return ""
             if problem := self.problem():
                 return problem

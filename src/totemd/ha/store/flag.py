@@ -4,13 +4,10 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.state import State
-from totemd.ha.core.model.paths import DEFINITIONS
-
-FLAG: Final = "services-defined"
+from totemd.ha.core.model.paths import DEFINITIONS, FLAG
 
 
 class Flag:

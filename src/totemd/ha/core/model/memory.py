@@ -1,8 +1,6 @@
 """Amounts of memory, which placement counts in MiB."""
 
 import re
-from fractions import Fraction
-from math import ceil
 from typing import Final
 
 MIB: Final = 1 << 20
@@ -18,7 +16,10 @@ def parse_mib(text: str, default_unit: str = "M") -> int | None:
     if match is None:
         return None
     unit_bytes = 1 << 10 * "BKMGT".index(match[2] or match[3] or default_unit)
-    size_mib = ceil(Fraction(match[1]) * unit_bytes / MIB)
+    whole, _, decimals = match[1].partition(".")
+    size_mib, rest = divmod(int(whole + decimals) * unit_bytes, 10 ** len(decimals) * MIB)
+    if rest:
+        size_mib += 1
     return size_mib if size_mib <= MEMORY_MAX_MIB else None
 
 

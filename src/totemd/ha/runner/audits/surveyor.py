@@ -14,6 +14,7 @@ from totemd.ha.runner.sources.source import HostSource, Watched
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.host.clock import clock
 from totemd.ids import NodeId
+from totemd.ownership.rules import POLL_MAX_S
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -55,8 +56,8 @@ class Surveyor(HostSource):
 
     async def examine(self, services: Sequence[Watched]) -> Mapping[str, list[Condition] | None]:
         names = [service.name for service in services]
-        # Confirmations are counted in rounds, so a wake-up must not add one.
-        if clock() < self._due_at - SURVEY_S / 50:
+        # Confirmations are counted in rounds, so a wake-up must not add one. A round may come a poll early.
+        if clock() < self._due_at - POLL_MAX_S - SURVEY_S / 50:
             return dict.fromkeys(names)
         self._due_at = clock() + SURVEY_S
         self._describe(names)

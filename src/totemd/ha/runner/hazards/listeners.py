@@ -16,7 +16,7 @@ from totemd.ha.runner import cgroups
 from totemd.ha.runner.audits import reachability
 from totemd.ha.runner.audits.reachability import Bound
 from totemd.ha.runner.sources.source import HostSource, Watched
-from totemd.host.addresses import LOOPBACK_INDEX
+from totemd.host.address_monitor import LOOPBACK_INDEX
 from totemd.host.clock import clock
 from totemd.host.processes import EXAMINED_MAX, cgroup_processes
 from totemd.host.shortage.failures import unless_shortage

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model.observation import CLEAR, Observation
-from totemd.ha.runner.pacing import Pacer
+from totemd.ha.runner.pacing import Pacer, with_poll
 from totemd.ha.runner.sources.containment import RETRY_S, Contained, create
 from totemd.ha.runner.sources.source import HostSource, ServiceSource, Source, Watched
 
@@ -214,13 +214,20 @@ class _Job:
             await trio.lowlevel.checkpoint_if_cancelled()
             self._release(waiting)
             if is_round and run.round_at == inf:
-                run.round_at = trio.current_time() + self.code.pause_s()
+                run.round_at = self._next_round_at()
             if not has_worked:
                 run.round_at = min(run.round_at, trio.current_time() + RETRY_S)
-            if isinstance(source, HostSource):
-                await trio.sleep(GATHER_S)
+            gathered_at = trio.current_time() + GATHER_S
             with trio.move_on_at(run.round_at):
                 await run.due.wait()
+            if isinstance(source, HostSource) and trio.current_time() < gathered_at:
+                await trio.sleep_until(gathered_at)
+
+    def _next_round_at(self) -> float:
+        # A service's own sources measure times, such as that of a stall.
+        if isinstance(self.source, ServiceSource):
+            return trio.current_time() + self.code.pause_s()
+        return with_poll(self.code.pause_s())
 
     def _choose(self, *, is_round: bool) -> dict[Board, _Entry]:
         limit = _standbys_max(self.source)

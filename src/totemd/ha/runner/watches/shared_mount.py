@@ -16,6 +16,7 @@ from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.observation import CLEAR, Observation
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.audits.references import find_reference
+from totemd.ha.runner.pacing import with_poll
 from totemd.ha.runner.scope import Role
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.unit_group import UnitGroup
@@ -69,7 +70,7 @@ class SharedMount:
             left_s = self.absence.overdue_at - clock()
             if self.absence.is_away:
                 self._changed()
-            with trio.move_on_after(left_s if 0 < left_s < LOOK_S else LOOK_S):
+            with trio.move_on_at(trio.current_time() + left_s if 0 < left_s < LOOK_S else with_poll(LOOK_S)):
                 await self._due.wait()
 
     async def _ask_systemd(self) -> None:
