@@ -1,4 +1,4 @@
-"""The acknowledgements and repetitions that are left out, and what is withheld instead ([SEQ-33] to [SEQ-35])."""
+"""The acknowledgements and repetitions that are left out, and what is withheld instead ([SEQ-33], [SEQ-34])."""
 
 from itertools import product
 from random import Random
@@ -9,11 +9,10 @@ from watched_ring import HOP_S, WatchedRing
 
 from markers import slow
 from totemd.groups.packing import Packer
-from totemd.totem.sequencing import pacing
 from totemd.wire.packets import Mcast, PacketType
 from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, ASKS_OFFSET, Progress, Refusal, Submission
 from worlds.detector_world import formed
-from worlds.scripted_ring import BOTH, HEADER, ROUND_TRIP_S, TICK_S, ScriptedNode, appointment, mcast, submission
+from worlds.scripted_ring import BOTH, HEADER, ROUND_TRIP_S, ScriptedNode, appointment, mcast, submission
 
 
 def asks(node, flag=ASKS_CONFIRMERS):
@@ -159,36 +158,6 @@ def test_each_waiting_writer_in_a_large_minority_gets_one_message_back(make_clus
     assert max(len(set(ring.sent[writer]) & set(ring.delivered(writer))) for writer in writers) == 1
     if seed:
         ring.judge()
-
-
-@pytest.mark.parametrize(
-    ("nodes", "slowdown", "count", "pauses"), [(8, 4, 2, True), (8, 1, 2, False), (8, 4, 1, False), (7, 4, 2, False)]
-)
-def test_packed_bursts_are_spaced_while_confirmations_show_queues(nodes, slowdown, count, pauses):
-    node = ScriptedNode(nodes, sequencer=1)
-    for factor in (1, *[slowdown] * 10):
-        node.send()
-        node.wait(factor * ROUND_TRIP_S / 4)
-        node.report(node.peers)
-    for _ in range(4):
-        node.send(count)
-    assert node.ring.has_queued == pauses
-    node.wait(pacing.spacing_limit_s(node.core) + TICK_S)
-    assert not node.ring.has_queued
-
-
-@pytest.mark.parametrize("has_seen_loss", BOTH)
-def test_a_submission_that_the_sequencer_may_hold_is_repeated_later_unless_packets_get_lost(has_seen_loss):
-    node = ScriptedNode(32, me=2, sequencer=1)
-    if has_seen_loss:
-        node.receive(mcast(3))
-        node.wait(ROUND_TRIP_S)
-        node.receive(mcast(2))
-    node.send()
-    node.wait(0.06)
-    first, second, *_ = node.take(Submission)
-    expected_s = 1.5 * ROUND_TRIP_S if has_seen_loss else ROUND_TRIP_S + 0.032
-    assert second.after_s - first.after_s == pytest.approx(expected_s)
 
 
 def test_the_open_packet_goes_on_filling_while_the_window_is_too_full_for_the_next():

@@ -73,8 +73,6 @@ def note_arrival(core: Core, seq: int) -> None:
         hop_s = core.sequencing.round_trip.lap_s / len(core.membership.memb)
         was_late = core.now - traffic.requested_at.pop(seq) < hop_s
         traffic.reordering.note(was_late=was_late)
-        if not was_late:
-            core.sequencing.note_repair(core.now)
 
 
 def handle_gap(core: Core, gap: Gap) -> None:

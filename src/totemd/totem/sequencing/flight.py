@@ -15,8 +15,6 @@ from totemd.totem.ordering.state import NOTHING_WITHHELD
 QUICKEST_GROWTH: Final = 1.01
 QUICKEST_GROWTH_ALONE: Final = 1.25
 """For a burst that was sent when no other was unconfirmed."""
-UNQUEUED_GROWTH: Final = 1.002
-"""The same for the time without queues, which has to outlast a long overload."""
 MEMORY_S: Final = 1.0
 """After a longer silence the estimates begin again, from the token's rotations."""
 
@@ -81,10 +79,6 @@ class Flight:
         """This node's last packet that needs confirmation, whichever sequencer has ordered it."""
         self.quickest_s = 0.0
         """The quickest recent confirmation; 0 until there is one."""
-        self._unqueued_s = inf
-        """How long a confirmation takes when no member has other packets to handle."""
-        self.queueing_s = 0.0
-        """The smoothed time by which confirmations exceed that."""
         self.usual_s = 0.0
         """The smoothed time until a poll is answered or a burst confirmed; 0 until that has happened."""
         self._confirmed_at = 0.0
@@ -106,8 +100,6 @@ class Flight:
         is_waiting = bool(self.unconfirmed) or bool(self.polls)
         if not is_waiting and now > self._answered_at + MEMORY_S:
             self.quickest_s = 0.0
-            self._unqueued_s = inf
-            self.queueing_s = 0.0
             self.usual_s = 0.0
             self.baseline.forget()
             self._unloaded_s = inf
@@ -181,10 +173,6 @@ class Flight:
 
     def _note_confirmation(self, sent_at: float, now: float) -> None:
         seconds = now - sent_at
-        self._unqueued_s = min(seconds, self._unqueued_s * UNQUEUED_GROWTH)
-        # A lost report or one stall is no queue.
-        excess_s = min(seconds - self._unqueued_s, 2 * self.queueing_s + self._unqueued_s / 4)
-        self.queueing_s += (excess_s - self.queueing_s) / 4
         if self.quickest_s:
             was_alone = sent_at >= self._confirmed_at
             growth = QUICKEST_GROWTH_ALONE if was_alone else QUICKEST_GROWTH

@@ -25,36 +25,10 @@ LATE_FACTOR: Final = 1.25
 
 MEMBERS_PER_THRIFT: Final = 8
 
-# The pause between bursts, as a multiple of the members' queueing delay, and its limits.
-SPACING_FACTOR: Final = 3
-SPACING_PER_MEMBER_S: Final = 0.0005
-SPACING_MAX_S: Final = 0.016
-
 
 def thrift(core: Core) -> int:
     """Return by what factor this ring spaces the requests whose cost grows with its size."""
     return max(1, len(core.membership.memb) // MEMBERS_PER_THRIFT)
-
-
-def spacing_limit_s(core: Core) -> float:
-    """Return the longest pause between two bursts. In a small ring, a burst costs too little to wait for."""
-    members = len(core.membership.memb)
-    if members < MEMBERS_PER_THRIFT:
-        return 0.0
-    return min(members * SPACING_PER_MEMBER_S, SPACING_MAX_S)
-
-
-def space_bursts(core: Core, burst: list[bytes]) -> None:
-    """Put off the next burst if the members have queues. They pay for each wake-up, and little for each message."""
-    state = core.sequencing
-    # A program that waits for each message has at most two in flight, and nothing to add to the next burst.
-    is_packed = len(burst) > 1 or count_pieces(burst[0][MCAST_HEADER_SIZE:]) > 1
-    in_flight = len(state.flight.unconfirmed)
-    if in_flight > 2 or (in_flight and is_packed):
-        spacing_s = min(SPACING_FACTOR * state.flight.queueing_s, spacing_limit_s(core))
-        # A short cluster of messages is no overload: the first two pauses after a quiet time are left out.
-        begins_at = max(state.term.next_burst_at, core.now - 2 * spacing_s)
-        state.term.next_burst_at = min(begins_at, core.now) + spacing_s
 
 
 def confirmers_needed(core: Core) -> int:

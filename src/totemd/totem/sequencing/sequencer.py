@@ -142,9 +142,6 @@ def begin_burst(core: Core) -> bool:
     if not pacing.fits(core, _next_own_bytes(core)):
         # A turn would close the packet that is being filled, so that each message took a packet of its own.
         return False
-    if core.now < term.next_burst_at and not _sends_bulk(core):
-        term.resume_deadline = term.next_burst_at
-        return False
     accept_arrived(core)
     return True
 
@@ -156,11 +153,6 @@ def _next_own_bytes(core: Core) -> int:
     if term.arrived or term.accepted or ordering.waiting_trans_ack or not ordering.queue:
         return 0
     return ordering.next_size(payload_limit(core.traffic.window.size_bytes))
-
-
-def _sends_bulk(core: Core) -> bool:
-    had_backlog = core.now < core.sequencing.term.own_backlog_at + PATIENCE_S
-    return had_backlog or core.ordering.queued_bytes(BACKLOG_BYTES) > BACKLOG_BYTES
 
 
 def order(core: Core) -> int:
@@ -178,7 +170,6 @@ def order(core: Core) -> int:
     if not burst:
         return 0
     _multicast(core, burst)
-    pacing.space_bursts(core, burst)
     terms.follow(core)
     progress.note_multicast(core, len(burst))
     _pass_on(core, is_contended)

@@ -118,8 +118,6 @@ class Term:
         """When the sequencer's own queue last held bulk traffic."""
         self.resume_deadline = inf
         """The end of the pause in which the token completes its rotation, or the members catch up."""
-        self.next_burst_at = -inf
-        """Until then, only bulk traffic is ordered."""
 
     def is_ordered_by_another(self, me: NodeId) -> bool:
         """Return whether the term has a sequencer, to which node `me` has to submit its packets."""
@@ -205,8 +203,6 @@ class Sequencing:
         """Waits until all members have a message."""
         self.confirmation_retry = Retry(self.round_trip)
         """Waits until a majority has the oldest unconfirmed burst."""
-        self.repaired_at = -inf
-        """When a packet from or for this node last had to be sent again."""
         self.requested = 0
         """The highest number in the last request for the oldest missing messages; 0 for none."""
         self.tail_deadline = inf
@@ -259,9 +255,6 @@ class Sequencing:
 
     def note_loss(self) -> None:
         self.clean_deliveries = min(self.clean_deliveries, CLEAN_DELIVERIES_MAX) // 8
-
-    def note_repair(self, now: float) -> None:
-        self.repaired_at = now
 
     def set_detours(self, nodes: Collection[NodeId]) -> None:
         """Replace the set of members to which unicast is lost."""

@@ -29,8 +29,6 @@ LEAD_DECAY: Final = 32
 """Each ordered submission reduces `Term.lead_us` by one part in this many."""
 LEAD_MEMORY_S: Final = 0.5
 """A lead that outlasts the sequencer's wait for it gets the other members refused."""
-LOSS_MEMORY_S: Final = 5.0
-"""For this long after a repair, a late answer is taken for a loss."""
 
 
 def has_room(core: Core) -> bool:
@@ -233,16 +231,6 @@ def _with_stamp(old: Submission, stamp: int) -> Submission:
     )  # fmt: skip
 
 
-def _grace_s(core: Core) -> float:
-    """Return for how long an unanswered submission is more likely held by the sequencer than lost."""
-    state = core.sequencing
-    spacing_s = pacing.spacing_limit_s(core)
-    is_lossy = core.now < state.repaired_at + LOSS_MEMORY_S
-    if is_lossy or not spacing_s:
-        return 0.0
-    return state.round_trip.seconds + 2 * spacing_s
-
-
 def retry(core: Core) -> None:
     """Repeat the oldest submission, and at first the newest, whose answer shows whether others are missing."""
     state = core.sequencing
@@ -251,17 +239,9 @@ def retry(core: Core) -> None:
     is_first = not state.submission_retry.is_overdue
     is_cheap = is_first and state.term.pending_bytes <= PACKET_BYTES
     at_least_s = 0.0 if is_cheap else core.traffic.paced_s
-    grace_s = _grace_s(core)
-    remaining_s = pending[0].sent_at + grace_s - core.now
-    waits = is_first and remaining_s > 0
-    # The timer expires as usual, because a node that may be cut off must stop submitting.
-    if not state.submission_retry.back_off(core.now, remaining_s if waits else at_least_s):
+    if not state.submission_retry.back_off(core.now, at_least_s):
         fallback.give_up(core)
         return
-    if waits:
-        return
-    if grace_s:
-        state.note_repair(core.now)
     _send(core, pending[0])
     if is_first and len(pending) > 1:
         _send(core, pending[-1])
