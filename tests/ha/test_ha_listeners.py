@@ -14,6 +14,7 @@ from totemd.ha.runner.audits import reachability
 from totemd.ha.runner.audits.reachability import Bound, bound_sockets
 from totemd.ha.runner.hazards import listeners
 from totemd.ha.runner.hazards.listeners import Listeners, Server, Sight, judge, look_at
+from totemd.host.address_monitor import LOOPBACK_INDEX
 from totemd.record import replace
 
 IP = "192.0.2.10"
@@ -161,8 +162,7 @@ SOCKETS = st.lists(
         st.sampled_from([53, 80, 40000]),
         st.integers(1, 9),
         st.sampled_from([IPPROTO_TCP, IPPROTO_UDP]),
-        # A socket that is bound to the loopback interface cannot serve, whatever its address.
-        interface=st.just(0),
+        interface=st.sampled_from([0, LOOPBACK_INDEX, 2]),
     ),
     max_size=3,
 )
@@ -176,7 +176,8 @@ def test_an_alarm_needs_a_full_view_in_which_no_socket_could_serve(own, of_helpe
         wildcard = "::" if condition.subject == IP6 else "0.0.0.0"
         assert own
         assert not blind_spot
-        assert all(one.address not in (condition.subject, wildcard) for one in own)
+        # A socket that is bound to the loopback interface cannot serve, whatever its address.
+        assert all(one.interface == LOOPBACK_INDEX for one in own if one.address in (condition.subject, wildcard))
 
 
 def show(patch, sockets):

@@ -1,5 +1,6 @@
 """Disk effects of the replicated configuration: run in order in threads, answered, and retried."""
 
+import errno
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -17,7 +18,9 @@ from totemd.daemon.managed import configuration_effects as configuration_keeper
 from totemd.daemon.managed.configuration_effects import ConfigurationWriter
 from totemd.daemon.managed.configuration_files import FileState
 from totemd.errors import ConfigError, MachineError
+from totemd.host import file_watch
 from totemd.host.logs import Logger
+from totemd.host.portability import system_result
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 
 pytestmark = pytest.mark.realtime
@@ -275,6 +278,36 @@ async def test_a_change_without_an_event_is_noticed_too(
     await start_watching(world, nursery, tmp_path)
     world.files.state = FileState("f", edited=True, problem="differs from version 1")
     await world.until(lambda: world.keeper.state.edited)
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("refused", ["inotify_init1", "inotify_add_watch"])
+async def test_the_file_is_polled_if_inotify_is_exhausted(
+    world: World, nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refused: str
+) -> None:
+    def call(name: str, *arguments: object) -> int:
+        if name == refused:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return system_result(name, *arguments)
+
+    monkeypatch.setattr(file_watch, "system_result", call)
+    await start_watching(world, nursery, tmp_path)
+    await world.until(lambda: world.files.checks > 3)
+
+
+@pytest.mark.trio
+async def test_an_edit_during_a_check_causes_another(
+    world: World, nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check_file() -> FileState:
+        world.files.checks += 1
+        if world.files.checks == 1:
+            world.files.file.write_text("edited")
+        return world.files.state
+
+    monkeypatch.setattr(world.files, "check_file", check_file)
+    await start_watching(world, nursery, tmp_path)
+    await world.until(lambda: world.files.checks > 1)
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")

@@ -25,7 +25,7 @@ from totemd.node import Node
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 
 FILE_CHECK_S: Final = 2.0
-"""The longest time until the daemon notices that corosync.conf has been edited by hand or removed."""
+"""How soon the daemon notices that corosync.conf was edited by hand or removed, unless `FileWatch` misses that."""
 UNCHANGED_CHECK_S: Final = 30.0
 """How long the daemon relies on the kernel to report such a change."""
 
