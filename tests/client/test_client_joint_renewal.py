@@ -5,6 +5,7 @@ from collections import Counter
 from contextlib import AsyncExitStack, ExitStack
 from heapq import heappop, heappush
 from itertools import count, cycle
+from math import ceil
 
 import anyio
 import pytest
@@ -180,6 +181,28 @@ def test_a_short_lease_does_not_set_the_pace_of_long_ones(monkeypatch):
         world.take(lease_s)
     world.run(10)
     assert world.sent.keys() == {"lock_renew"}
+
+
+@pytest.mark.parametrize("number", [2, requests.EXTENDED_MAX, requests.EXTENDED_MAX + 1, 2 * requests.EXTENDED_MAX + 1])
+def test_each_lease_is_in_one_request_of_a_tick(monkeypatch, number):
+    world = World(monkeypatch)
+    for _ in range(number):
+        world.take(10)
+    world.run(3)
+    assert world.sent == {"lock_extend": ceil(number / requests.EXTENDED_MAX)}
+
+
+def test_a_reply_that_is_read_after_the_expiry_does_not_revive_a_lease(monkeypatch):
+    world = World(monkeypatch)
+    short, long = Lease("short", 1, 10, 0.0), Lease("long", 2, 15, 0.0)
+    world.now = 2.0
+    steps = joint._extend([short, long])
+    next(steps)
+    # The process was stopped, so nothing has noticed the expiry yet.
+    world.now = 11.0
+    with pytest.raises(StopIteration):
+        steps.send((True, True))
+    assert (short.left_s, long.left_s) == (0, 6)
 
 
 def test_the_largest_extension_does_not_count_as_a_large_request():
