@@ -7,15 +7,12 @@ request decides whether it is lost. This also serves stores that do not know `lo
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from math import floor, log2
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from totemd.client import files
 from totemd.client._locks.keeper import Job, Keeper, Send, Step
 from totemd.client.errors import TotemdClientError
 from totemd.host.clock import clock
-
-if TYPE_CHECKING:
-    from totemd.client._locks.acquisition import Lease
 
 RENEW_SHARE: Final = 1 / 4
 """The fraction of a lease after which it is renewed by itself."""
@@ -24,8 +21,24 @@ TICK_SHARE: Final = 1 / 5
 """The longest time between two extensions, as a fraction of the lease. The reply has until RENEW_SHARE."""
 
 
+class Extendable(Protocol):
+    """What an extension needs of a lease."""
+
+    name: str
+    token: int
+    lease_s: float
+    _expires_at: float
+
+    @property
+    def left_s(self) -> float: ...
+
+    def is_held(self) -> bool: ...
+
+    def _extend(self, sent_at: float, /) -> None: ...
+
+
 @contextmanager
-def taking_part(keeper: Keeper, lease: "Lease") -> Iterator[None]:
+def taking_part(keeper: Keeper, lease: Extendable) -> Iterator[None]:
     """Let `lease` be extended together with the keeper's other leases."""
     keeper.ticks[lease] = _next_tick(lease, lease._expires_at - lease.lease_s)
     try:
@@ -35,7 +48,7 @@ def taking_part(keeper: Keeper, lease: "Lease") -> Iterator[None]:
         keeper.ticks.pop(lease, None)
 
 
-def tend(keeper: Keeper, lease: "Lease") -> float:
+def tend(keeper: Keeper, lease: Extendable) -> float:
     """Start a joint extension if the tick of `lease` has come.
 
     Return the seconds until the next call, or 0 if the lease has to be renewed by itself now.
@@ -49,7 +62,7 @@ def tend(keeper: Keeper, lease: "Lease") -> float:
     return min(renewal_s, keeper.ticks[lease] - now)
 
 
-def _next_tick(lease: "Lease", now: float) -> float:
+def _next_tick(lease: Extendable, now: float) -> float:
     # Ticks are multiples of a power of two on the host's clock. So those of all lengths and of all clients coincide,
     # and the store wakes and asks its daemon once for many.
     period_s = 2.0 ** floor(log2(lease.lease_s * TICK_SHARE))
@@ -66,7 +79,7 @@ def _start(keeper: Keeper, now: float) -> None:
             keeper.start(Job(_extend(held[first : first + files.EXTENDED_MAX])))
 
 
-def _extend(leases: list["Lease"]) -> Generator[Step, Any, None]:
+def _extend(leases: list[Extendable]) -> Generator[Step, Any, None]:
     timeout_s = min(lease.lease_s for lease in leases) * RENEW_SHARE
     request = files.lock_extend([(lease.name, lease.token) for lease in leases], timeout_s=timeout_s)
     sent_at = clock()
