@@ -292,6 +292,10 @@ async def hold_leases_async(socket: Path, count: int, clients: int, lease_s: flo
         await trio.sleep(PATIENCE_S)
 
 
+def hold_leases_with_trio(socket: Path, count: int, clients: int, lease_s: float) -> None:
+    trio.run(hold_leases_async, socket, count, clients, lease_s)
+
+
 def cpu_percent(pids: list[int], seconds: float) -> list[float]:
     """Return the share of a core that each process uses during the next `seconds`."""
     before = [proc.cpu_ns(pid) for pid in pids]
@@ -304,13 +308,15 @@ def measure_leases(python: str, count: int, lease_s: float, holders: list[str]) 
     is_met = True
     for holder in holders:
         kind, clients = holder.split("-")
-        hold = hold_leases if kind == "blocking" else partial(trio.run, hold_leases_async)
+        hold = hold_leases if kind == "blocking" else hold_leases_with_trio
         with three_stores(python) as lab, open_files(lab.totemds[0].store_socket) as there:
             node = lab.totemds[0]
             with running(partial(hold, node.store_socket, count, int(clients), lease_s)) as process:
                 wait_until(lambda: len(there.locks()) == count, PATIENCE_S, 0.5)
                 time.sleep(lease_s / 4)
-                pids = [process.pid, node.pid, *(one.store.pid for one in lab.totemds)]
+                found = [process.pid, node.pid, *(one.store and one.store.pid for one in lab.totemds)]
+                pids = [pid for pid in found if pid]
+                assert pids == found, "a process has not started"
                 client, daemon, store, *others = cpu_percent(pids, lease_s)
                 held = len(there.locks())
         print(

@@ -350,9 +350,9 @@ class _Search:
         missing = list(filter(None, (self._members[name].unit.load_problem() for name in scope.listed)))
         scope.problems[:0] = missing
         # A later search may have taken one, whose guard then keeps the boot from starting it.
-        for member, unit in self._left_to_boot:
+        for user, unit in self._left_to_boot:
             if self._owners.get(unit.name, scope) is not scope:
-                self._note_overlap(member, unit)
+                self._note_overlap(user, unit)
         self._put_devices_first()
         self._plan_start()
         # A missing unit no longer tells what it brought with it, and that may still be installed or running.
