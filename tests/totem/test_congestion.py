@@ -79,6 +79,16 @@ def test_written_limits_are_maximums(monkeypatch, senders, window, messages):
     assert unstable if len(senders) == 1 else bursts
 
 
+@pytest.mark.parametrize("totem", [[], ["totem direct_token no"]], ids=["capable", "plain"])
+def test_messages_that_the_token_overtakes_do_not_close_the_window_if_one_miss_makes_a_request(totem):
+    lines = ["nodes 4", "totem miss_count_const 1", "link delay_s 0.008", "link jitter 0.4", "link reordering 1"]
+    lines += [*totem, "calm 60"] + [f"at 0 start {nodeid}" for nodeid in range(1, 5)]
+    lines += [f"at 3 send {nodeid} 1 300000 0" for nodeid in (2, 3, 4)]
+    world = World(decode_schedule("\n".join(lines)))
+    world.run_until(5.5)
+    assert len(events(world, Delivered, 3)) == 3 * 4
+
+
 @pytest.mark.slow
 def test_many_light_senders_are_not_throttled_when_their_turns_slow_the_token():
     nodes, delay_s, per_s = 32, 0.002, 1000

@@ -4,6 +4,7 @@ from itertools import product
 from math import inf
 from random import Random
 
+from totemd.totem.core import State
 from totemd.totem.ordering import gaps, rotation
 from totemd.totem.ordering.sending import send_queued
 from totemd.totem.ordering.state import Outgoing
@@ -247,6 +248,29 @@ def test_the_slowest_messages_of_a_reordered_burst_do_not_look_like_loss_but_a_l
         node.wait(ROUND_TRIP_S)
         node.receive(*burst[early:], mcast(first + 46), mcast(first + 45))
         assert node.packets(Gap)[-1].is_doubtful == is_doubtful
+
+
+def test_the_token_takes_a_request_at_the_first_visit_only_while_missing_messages_tend_to_be_lost():
+    node = ScriptedNode(me=2, capable=False, miss_count_const_visits=1)
+    late = []
+    for seq, is_late in enumerate([False] * 3 + [True] * 20 + [False] * 50, start=1):
+        node.core.sequencing.round_trip.lap_s = 1.5 * ROUND_TRIP_S
+        reorders = 4 * sum(late) > len(late)
+        assert node.visit(seq=seq).rtr_list == (() if reorders else ((RING, seq),))
+        if not is_late:
+            node.wait(1.5 * ROUND_TRIP_S)
+            assert node.visit(seq=seq).rtr_list == ((RING, seq),)
+        node.receive(mcast(seq))
+        late = [*late[-43:], is_late]
+    assert not reorders
+    assert not node.core.traffic.requested_at
+
+
+def test_the_gaps_of_a_recovery_are_not_taken_for_those_of_the_next_ring():
+    core = ScriptedNode(me=2).core
+    core.membership.state = State.RECOVERY
+    assert not gaps.may_be_overtaken(core, core.ordering.recovery_window, 5)
+    assert not core.traffic.requested_at
 
 
 def test_a_round_answers_with_one_window_and_repeats_nothing_but_serves_every_member():

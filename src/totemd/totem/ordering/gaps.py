@@ -10,6 +10,7 @@ from totemd.ids import NodeId
 from totemd.totem import capabilities
 from totemd.totem.core import Core, State
 from totemd.totem.ordering.flow import BURST_PACKETS
+from totemd.totem.ordering.window import Window
 from totemd.wire.packets import Gap, encode_gap
 
 # Enough for the loss of one whole burst of packets. A node that misses more is overloaded, and must not be flooded.
@@ -64,6 +65,15 @@ def _request(core: Core, informant: NodeId, first: int, last: int) -> None:
             core.traffic.requested_at.setdefault(seq, core.now)
         gap = Gap(core.me, core.membership.ring, first, count, core.traffic.reordering.is_likely)
         core.unicast(nodeid, encode_gap(gap))
+
+
+def may_be_overtaken(core: Core, window: Window, token_seq: int) -> bool:
+    """Time the messages that are missing at a visit of the token, and return whether such messages tend to be late."""
+    # A recovery numbers its messages anew, and does not time their arrival.
+    if core.membership.state is State.OPERATIONAL:
+        for seq in window.missing(core.ordering.aru, token_seq):
+            core.traffic.requested_at.setdefault(seq, core.now)
+    return core.traffic.reordering.is_likely
 
 
 def note_arrival(core: Core, seq: int) -> None:

@@ -314,6 +314,9 @@ def _request_retransmits(core: Core, window: Window, rtr_list: list[tuple[RingId
     miss_limit = core.parameters.miss_count_const_visits
     if core.now - ordering.token_seen_at >= SLOWER_S:
         miss_limit = min(miss_limit, 2)
+    if miss_limit < 2 and gaps.may_be_overtaken(core, window, token_seq):
+        # Needless retransmissions would look like an overflow to all senders, and keep their windows closed.
+        miss_limit = 2
     counts = ordering.miss_counts
     for seq in window.missing(ordering.aru, token_seq):
         count = counts.get(seq, 0) + 1

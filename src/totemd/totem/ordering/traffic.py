@@ -128,7 +128,7 @@ class Traffic:
         """The visits in a row at which it has waited for more room."""
         # Gap requests and their answers
         self.requested_at: dict[int, float] = {}
-        """When this node first requested each missing message."""
+        """When this node first requested each missing message, or would have if the network kept the order."""
         self.caught_up_at = -inf
         """When this node last asked the other members of a minority for their latest messages."""
         self.repairs = Repairs()
