@@ -9,7 +9,6 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from math import floor
 from pathlib import PurePosixPath
 from typing import Final, NoReturn, TypeAlias, TypeVar
 
@@ -23,7 +22,7 @@ from totemd.client._async import Client, connected, open_client
 from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry
-from totemd.host.clock import clock
+from totemd.host.clock import clock, next_multiple
 from totemd.ownership.rules import RETRY_S, Done, LeaseState
 from totemd.ownership.runners import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.releases import PREVIOUS, Release, is_too_old, release_of
@@ -93,7 +92,7 @@ async def poll_lease(
                     if lease.present is None:
                         await anyio.sleep(min(interval(), RETRY_S))
                     else:
-                        await anyio.sleep_until(_next_multiple(interval()))
+                        await anyio.sleep_until(next_multiple(anyio.current_time(), interval()))
         except TotemdClientError as error:
             polled(LeaseState(), clock(), clock())
             failed(error)
@@ -116,11 +115,6 @@ class _Polls:
             return self._last[1]
 
         return requests.Request(plain.do, plain.arguments, decode)
-
-
-def _next_multiple(interval_s: float) -> float:
-    # The division may round a multiple down.
-    return (floor(anyio.current_time() / interval_s + 1e-6) + 1) * interval_s
 
 
 @asynccontextmanager

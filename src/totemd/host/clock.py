@@ -6,7 +6,7 @@ so they are measured on CLOCK_MONOTONIC_RAW. The kernel has no timers on that cl
 """
 
 import time
-from math import inf
+from math import floor, inf
 from typing import Final
 
 from totemd.host.portability import CLOCK_BOOTTIME, CLOCK_MONOTONIC_RAW
@@ -15,6 +15,8 @@ SLOWEST_RATE: Final = 0.899
 """The lowest rate of the slewed clocks and their timers. adjtimex(2) allows 10 % by tick, and 0.1 % by other means."""
 OVERSLEEP_S: Final = 0.003
 """How late a timer may fire because of a slew. This tolerance saves a series of ever shorter sleeps."""
+_ROUNDING: Final = 1e-6
+"""A multiple that is this share of a period away is the present one: a division may round it down."""
 
 _suspended_s = -inf
 
@@ -48,3 +50,8 @@ def sleep_s(left_s: float, late_s: float = OVERSLEEP_S) -> float:
     """Return a timeout that ends at most `late_s` after a deadline that is `left_s` away, and perhaps before it."""
     safe_s = (left_s + late_s) * SLOWEST_RATE
     return safe_s if safe_s < left_s else left_s
+
+
+def next_multiple(now: float, period_s: float) -> float:
+    """Return the first multiple of `period_s` after `now`. Periodic work that waits for it shares its wake-ups."""
+    return (floor(now / period_s + _ROUNDING) + 1) * period_s

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 from totemd.client import files
 from totemd.client._locks.keeper import Job, Keeper, Send, Step
 from totemd.client.errors import TotemdClientError
-from totemd.host.clock import clock
+from totemd.host.clock import clock, next_multiple
 
 RENEW_SHARE: Final = 1 / 4
 """The fraction of a lease after which it is renewed by itself."""
@@ -66,7 +66,7 @@ def _next_tick(lease: Extendable, now: float) -> float:
     # Ticks are multiples of a power of two on the host's clock. So those of all lengths and of all clients coincide,
     # and the store wakes and asks its daemon once for many.
     period_s = 2.0 ** floor(log2(lease.lease_s * TICK_SHARE))
-    return (now // period_s + 1) * period_s
+    return next_multiple(now, period_s)
 
 
 def _start(keeper: Keeper, now: float) -> None:
