@@ -8,8 +8,8 @@ from importlib import import_module
 from types import ModuleType
 from typing import Final
 
-UNUSED_BY_SERVERS: Final = ("bz2", "lzma")
-"""argparse imports shutil, which imports these for archives."""
+UNUSED_BY_SERVERS: Final = ("bz2", "lzma", "idna")
+"""argparse imports shutil, which imports these for archives. trio needs idna only for non-ASCII host names."""
 
 
 class _Deferred(ModuleType):

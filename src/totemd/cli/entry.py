@@ -5,6 +5,7 @@ Ctrl-C stops them without a traceback at any moment, even while modules are stil
 
 import gc
 import signal
+import sys
 
 _CATCHES = signal.getsignal(signal.SIGINT) is signal.default_int_handler
 if _CATCHES:
@@ -13,8 +14,7 @@ if _CATCHES:
 
 from collections.abc import Callable  # noqa: E402
 
-from totemd.cli.deferred import defer  # noqa: E402
-from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED  # noqa: E402
+from totemd.cli.deferred import UNUSED_BY_SERVERS, defer  # noqa: E402
 
 
 def totemctl() -> int:
@@ -58,12 +58,20 @@ def totemd_files() -> int:
 
 def totemd_services() -> int:
     """Run `totemd-services` and return its exit status."""
+    if sys.argv[1:2] == ["run"]:
+        from totemd.cli.uncompiled import prefer_sources
+
+        prefer_sources()
+        defer(*UNUSED_BY_SERVERS)
     from totemd.ha.runner.command import main
 
     return _run(main)
 
 
 def _run(main: Callable[[], int]) -> int:
+    # This imports a compiled module, so it must follow `prefer_sources`.
+    from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED
+
     try:
         if _CATCHES:
             signal.signal(signal.SIGINT, signal.default_int_handler)

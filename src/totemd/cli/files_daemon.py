@@ -177,8 +177,8 @@ def main() -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
-    # trio imports these for networks, and the store has only Unix sockets.
-    defer("ssl", "idna")
+    # trio imports this for networks, and the store has only Unix sockets.
+    defer("ssl")
     import trio
 
     from totemd.cli.files.store_hooks import HOOKS

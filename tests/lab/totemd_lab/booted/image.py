@@ -133,7 +133,7 @@ WRAPPER = """\
 export PYTHONPATH=/lab/installed:/lab/source/src:/lab/source/protocol:/lab/packages PYTHONDONTWRITEBYTECODE=1
 # Where its library is elsewhere by its own account.
 export LD_LIBRARY_PATH=/lab/python/lib
-exec /lab/python/bin/python3 -m {module} "$@"
+exec /lab/python/bin/python3 {program} "$@"
 """
 
 
@@ -173,13 +173,14 @@ def write_given(given: Path, corosync_conf: str, units: dict[str, str]) -> None:
         path = given / "units" / unit
         path.parent.mkdir(exist_ok=True)
         path.write_text(text)
-    modules = {
-        "totemd": "cli.daemon",
-        "totemctl": "cli.ctl",
-        "totemd-files": "cli.files_daemon",
-        "totemd-services": "ha.runner.command",
+    programs = {
+        "totemd": "-m totemd.cli.daemon",
+        "totemctl": "-m totemd.cli.ctl",
+        "totemd-files": "-m totemd.cli.files_daemon",
+        # Its entry point chooses how the runner's modules are loaded.
+        "totemd-services": "-c 'from totemd.cli.entry import totemd_services; raise SystemExit(totemd_services())'",
     }
-    for command, module in modules.items():
+    for command, program in programs.items():
         path = given / "bin" / command
-        path.write_text(WRAPPER.format(module=f"totemd.{module}"))
+        path.write_text(WRAPPER.format(program=program))
         path.chmod(0o755)
