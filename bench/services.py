@@ -29,7 +29,7 @@ from subprocess import TimeoutExpired
 
 from bench_script import parser_for
 from totemd.limits import SERVICES_MAX
-from totemd_lab.builds import snapshot
+from totemd_lab.builds import comparable_snapshot, snapshot
 from totemd_lab.failover import scale
 from totemd_lab.failover.clusters import IdlePacemaker, IdleTotemd, Keepalived, Pacemaker, Product, Totemd
 from totemd_lab.failover.events import EVENTS, run_event
@@ -203,7 +203,10 @@ def measure_footprint(name: str, idle_s: float, release: str) -> list[str]:
     """Print what a product's units cost an idle node, as the mean of the hosts. Return the failures."""
     try:
         with ExitStack() as stack:
-            cluster = IdlePacemaker(stack) if name == "pacemaker" else IdleTotemd(stack, snapshot(stack, release))
+            if name == "pacemaker":
+                cluster: IdlePacemaker | IdleTotemd = IdlePacemaker(stack)
+            else:
+                cluster = IdleTotemd(stack, comparable_snapshot(stack, release))
             cluster.install()
             costs = scale.unit_costs(cluster, cluster.costly_units, idle_s)
     except (LabError, TimeoutExpired, FileNotFoundError) as error:

@@ -4,10 +4,11 @@ import compileall
 import shutil
 import tempfile
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
-from totemd_lab.booted import ROOT, Image
-from totemd_lab.released import extract_source
+from totemd_lab.booted import ROOT, WORK_TREE, Image
+from totemd_lab.released import extract_source, install_released
 
 
 def snapshot(stack: ExitStack, release: str = "", *, plain: bool = False) -> Image:
@@ -25,3 +26,12 @@ def snapshot(stack: ExitStack, release: str = "", *, plain: bool = False) -> Ima
     # The hosts write no bytecode, and would compile each module for each command.
     compileall.compile_dir(source / "src", quiet=1)
     return Image(source, source / "src") if release or plain else Image(source)
+
+
+def comparable_snapshot(stack: ExitStack, release: str = "") -> Image:
+    """Like `snapshot`, but a release is compiled if the work tree's build is. That takes minutes, the first time."""
+    image = snapshot(stack, release)
+    if not (release and any(WORK_TREE.installed.glob("totemd/limits.*.so"))):
+        return image
+    (installed,) = install_released(release).environment.glob("lib/python*/site-packages")
+    return replace(image, installed=installed)
