@@ -46,7 +46,7 @@ help:
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run,"
 	@echo "             BUSY=20 runs it beside 20 busy processes"
 	@echo "make bench   benchmark compiled totemd against corosync with delay, loss and scarcity (root, an hour); PART=latency runs one part; BENCH_ARGS=--help lists options"
-	@echo "             BEFORE=PYTHON or BEFORE=@COMMIT also compares throughput, idle CPU and memory with an earlier build"
+	@echo "             BEFORE=PYTHON or BEFORE=@COMMIT also compares latency, throughput and costs with an earlier build"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
 	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/installation.md)"
 	@echo "make uninstall  undo that; make purge also deletes the state, the guards and the firewall (root; docs/upgrade.md)"

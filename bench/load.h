@@ -4,7 +4,8 @@
  * Arguments: GROUP INDEX MEMBERS SENDERS SIZE RATE SECONDS LIMIT PID OUT
  *
  * Members whose INDEX (from 0) is below SENDERS send SIZE-byte messages for SECONDS, at a total of RATE per second (0:
- * as fast as the daemon accepts them), followed by an end marker. A member exits once it has every sender's end marker.
+ * as fast as the daemon accepts them, with at most UNDELIVERED_BYTES on their way from all senders), followed by an end
+ * marker. A member exits once it has every sender's end marker.
  * It fails after LIMIT seconds, if a message is missing, repeated or out of order, or if the group loses a member. PID
  * is the daemon's: its counters are read before the first message and after the last.
  *
@@ -39,6 +40,8 @@
 #define GROUPS_MAX 2
 #define BURST 50
 #define BURST_BYTES 65536
+/* The send queues of three daemons. Those of 32 would take a minute to drain. */
+#define UNDELIVERED_BYTES (12 << 20)
 #define PAUSE_NS 200000000LL /* between the group's completion and the first message */
 #define QUIET_NS 50000000LL  /* separates mixed traffic from the reading of counters and from the end markers */
 #define RETRY_NS 200000LL    /* after a refusal, if nothing is delivered earlier */
@@ -186,6 +189,11 @@ static long make_schedule(int64_t *due)
 	return count;
 }
 
+static int may_send(void)
+{
+	return rate || (sent - own_delivered) * (long)size < UNDELIVERED_BYTES / (long)senders;
+}
+
 /* See the top of this file for argv. Returns the exit status. */
 static int measure(char **argv)
 {
@@ -243,10 +251,10 @@ static int measure(char **argv)
 			read_once(&before);
 		if (ready && now < start - QUIET_NS) {
 			rest = start - QUIET_NS - now;
-		} else if (sending && ready) {
+		} else if (sending && ready && may_send()) {
 			blocked = 0;
 			now = now_ns();
-			for (int burst = 0; now >= next && sending && !blocked && burst < most; burst++) {
+			for (int burst = 0; now >= next && sending && !blocked && burst < most && may_send(); burst++) {
 				int last = rate ? sent == count : now - start >= seconds * 1e9;
 				size_t to = last ? markers : chosen;
 				struct head head = {(last ? LAST : DATA) | to << 8, own_index, groups[to].sent, poisson ? next : now};

@@ -61,7 +61,7 @@ tables (a client sleeps on every node; Poisson arrivals, 32 B to 1 kB, two group
                   Its parts, with their minutes without and with that build:
                     latency     3, 8 and 10 nodes, with delay and loss   12, 19
                     latency-32  32 nodes                                 11, 17
-                    throughput  and idle costs, 3 and 32 nodes           9, 15
+                    throughput  and idle costs, 3 and 32 nodes           11, 18
                     failover    a lost host, under three sets of timers  14
                     scarce      slow ports and CPU quotas                4
   --table cost    throughput, idle CPU and memory of the builds given with --engine; 80 s for each build
@@ -248,6 +248,9 @@ def _parser() -> argparse.ArgumentParser:
         metavar="FILE",
         help="show earlier runs as one instead of measuring; a measurement that several have comes from the latest",
     )
+    out.add_argument(
+        "--without-before", action="store_true", help="with --report: leave a table's earlier build (before) out"
+    )
     return parser
 
 
@@ -395,6 +398,8 @@ def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -
 def _show_earlier(arguments: argparse.Namespace) -> int:
     try:
         run = record.merged([record.read(file) for file in arguments.report])
+        if arguments.without_before:
+            run = record.without_earlier(run)
         show(record.from_json(run), run, arguments)
     except (OSError, ValueError) as error:
         print(f"totemd_bench: {error}", file=sys.stderr)
@@ -408,6 +413,8 @@ def main(words: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(words)
     if arguments.report:
         return _show_earlier(arguments)
+    if arguments.without_before:
+        parser.error("--without-before needs --report")
     try:
         options = options_of(arguments)
     except ValueError as error:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from totemd_bench.figures import medians
-from totemd_bench.plan import ETCD, Engine, Options
+from totemd_bench.plan import BEFORE, ETCD, Engine, Options
 from totemd_bench.report import ratios, rows
 from totemd_bench.stage import describe_python
 from totemd_bench.subjects import earlier_label
@@ -145,6 +145,18 @@ def merged(runs: Sequence[dict[str, Any]]) -> dict[str, Any]:
         "options": first["options"] | least,
         "results": [one for run in used for one in run["results"]],
         "notes": [note for run in used for note in run["notes"]],
+    }
+
+
+def without_earlier(run: dict[str, Any]) -> dict[str, Any]:
+    """Return a table's run as if the earlier build had not taken part."""
+    suffix = f":{BEFORE}"
+    engines = {label: build for label, build in run["machine"]["engines"].items() if not label.endswith(suffix)}
+    return run | {
+        "machine": run["machine"] | {"engines": engines},
+        "results": [one for one in run["results"] if not one["engine"].endswith(suffix)],
+        # A note about a ring begins with its engine's label.
+        "notes": [note for note in run["notes"] if not note.partition(",")[0].endswith(suffix)],
     }
 
 

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -24,6 +25,7 @@ from totemd_bench.plan import (
     LOSSY,
     QUOTA,
     SCARCE,
+    Network,
     Options,
     Step,
     Task,
@@ -268,6 +270,10 @@ class _Life:
             return self._suite.measure(self._formed(joining=step.cell.name == "join"), step)
         except (RingError, LabError, OSError, subprocess.TimeoutExpired) as error:
             return str(error)
+        except Exception as error:
+            # A fault of the benchmark in one step must not cost the rest of a long run.
+            traceback.print_exc()
+            return f"the benchmark itself failed: {error!r}"
 
     def _formed(self, *, joining: bool) -> Ring:
         """Return a complete ring, or one without the last node if `joining`. Raises RingError."""
@@ -290,6 +296,8 @@ class _Life:
                 break
             ring = self._new_ring()
             try:
+                # A network has its delay from the start. A sudden one, under load, looks like a queue.
+                ring.switch.set_network(Network(self._task.steps[0].cell.network.delay_ms))
                 changes.form(ring, min(30.0 + 3 * len(ring.nodes), self._suite.remaining_s()))
                 return ring
             except (RingError, LabError) as error:

@@ -9,9 +9,9 @@ import pytest
 
 from totemd_bench import __main__ as command
 from totemd_bench import parts, record, tables
-from totemd_bench.plan import LIBCPG, Options, expected_s, schedule
+from totemd_bench.plan import LIBCPG, Options, Step, expected_s, schedule
 from totemd_bench.stage import Programs, Ring
-from totemd_bench.suite import Key, Outcome, Results
+from totemd_bench.suite import Key, Outcome, Results, Suite
 
 pytestmark = pytest.mark.realtime
 
@@ -132,6 +132,30 @@ def test_a_row_that_loses_a_tenth_is_named(cell: str, outcome: Outcome, is_named
     before = {"throughput": 10000.0, "worst_p50": 10000.0, "worst_p99": 10000.0}
     text = shown(run_of(cell, {"knet": outcome, "knet:before": before}))
     assert ("- knet, 3 nodes" in text.partition("Worse by more")[2]) == is_named
+
+
+def test_a_report_can_leave_the_earlier_build_out(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    run = run_of("rate-64", {"corosync": {"rate": 2.0}, "knet": {"rate": 4.0}, "knet:before": "stalled"})
+    run["machine"]["engines"]["knet:before"] = run["machine"]["engines"]["knet"]
+    run["notes"] = ["knet:before, 3 nodes: no ring: aborted", "knet, 3 nodes: no ring: aborted"]
+    record.write(tmp_path / "run.json", run)
+    assert command.main(["--report", str(tmp_path / "run.json"), "--without-before"]) == command.EXIT_OK
+    text = " ".join(capsys.readouterr().out.split())
+    assert "messages/s | 2 | 4 | 2.00 |" in text
+    assert "knet, 3 nodes: no ring" in text
+    assert "before" not in text
+
+
+@pytest.mark.root
+@pytest.mark.corosync
+def test_a_fault_of_the_benchmark_costs_only_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    def measure(suite: Suite, ring: None, step: Step) -> dict[str, float]:
+        return {"memory": {"peak": 1.0}}[step.cell.name]
+
+    monkeypatch.setattr("totemd_bench.suite._Life._formed", lambda life, joining: None)
+    monkeypatch.setattr(Suite, "measure", measure)
+    results = Suite(options("--subjects knet --nodes 3 --work idle,memory"), lambda text: None).run()
+    assert list(results.rounds.values()) == [["the benchmark itself failed: KeyError('idle')"], [{"peak": 1.0}]]
 
 
 def test_a_later_run_replaces_a_measurement_and_its_earlier_build() -> None:

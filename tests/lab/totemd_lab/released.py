@@ -136,7 +136,8 @@ def _install(source: Path, installed: Installed, *, plain: bool) -> None:
     command = [sys.executable, "-m", "pip", "--python", installed.python, "install", "--no-build-isolation"]
     done = subprocess.run(
         [*command, "--disable-pip-version-check", str(source)],
-        env={**os.environ, "TOTEMD_COMPILE": "0"} if plain else None,
+        # By default, a failed compilation would quietly give plain Python.
+        env={**os.environ, "TOTEMD_COMPILE": "0" if plain else "1"},
         capture_output=True,
         text=True,
         timeout=INSTALL_TIMEOUT_S if plain else COMPILE_TIMEOUT_S,
