@@ -1,6 +1,6 @@
 """Build hook that adds the manuals and examples to the wheel, and compiles the hot modules with mypyc if possible.
 
-The wheel also keeps their Python source, for tracebacks and `inspect`. Editable installs are never compiled.
+The wheel also keeps their Python source, for the runner, tracebacks and `inspect`. Editable installs are not compiled.
 TOTEMD_COMPILE=0 in the environment disables compilation; TOTEMD_COMPILE=1 makes a failure to compile an error.
 TOTEMD_COMPILE_CACHE names a directory in which packaging/compiling.py keeps its output for later builds.
 """

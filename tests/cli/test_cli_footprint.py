@@ -74,3 +74,7 @@ def test_only_the_runner_passes_over_the_compiled_modules(tmp_path: Path) -> Non
     assert loaded >= {"totemd.limits", "totemd.client.protocol", "msgpack._cmsgpack"}
     assert not loaded & {"_bz2", "_lzma", "idna.core"}
     assert f"limits{EXTENSION_SUFFIXES[0]}" in run("--version").stderr
+
+    # A compiled module would load second copies of the modules that it imports.
+    (package / "client/protocol.py").unlink()
+    assert "No module named 'totemd.client.protocol'" in run("run", "--help").stderr

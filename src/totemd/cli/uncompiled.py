@@ -6,7 +6,7 @@ takes 2 MiB of private memory, and as much again in a forked child that locks it
 
 import os
 import sys
-from importlib.machinery import EXTENSION_SUFFIXES, SOURCE_SUFFIXES, ExtensionFileLoader, FileFinder, SourceFileLoader
+from importlib.machinery import SOURCE_SUFFIXES, FileFinder, SourceFileLoader
 
 import totemd
 
@@ -18,7 +18,8 @@ def prefer_sources() -> None:
     def finder_for(directory: str) -> FileFinder:
         if not f"{directory}/".startswith(f"{package}/"):
             raise ImportError("not a directory of totemd")
-        return FileFinder(directory, (SourceFileLoader, SOURCE_SUFFIXES), (ExtensionFileLoader, EXTENSION_SUFFIXES))
+        # No fallback to a compiled module: it asks no finder, and would load second copies of those that it imports.
+        return FileFinder(directory, (SourceFileLoader, SOURCE_SUFFIXES))
 
     sys.path_hooks.insert(0, finder_for)
     sys.path_importer_cache.clear()
