@@ -322,6 +322,9 @@ class Generator:
             elif kind == "pause":
                 # The node's kernel replies, so the others wait for their full timeouts.
                 lasts_s = random.uniform(0.1, 0.8 * self.token_ms / 1000)
+                if 2 * self.votes[nodeid - 1] >= sum(self.votes):
+                    # Without its vote they lose quorum after one lease, and then form their own ring ([LATE-22]).
+                    lasts_s = min(lasts_s, HEALTHY_S)
                 self._add(at_s, "pause", nodeid, lasts_s)
             elif kind == "stall" and announced.random() < 0.5:
                 lasts_s = announced.uniform(0.1, 12.0)
