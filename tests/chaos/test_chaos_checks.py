@@ -43,3 +43,11 @@ def test_memory_and_descriptors_are_flat() -> None:
     assert [found.property for found in resource_faults([occupied(growth_bytes=40 * MEBIBYTE)])] == ["memory"]
     assert [found.property for found in resource_faults([occupied(descriptors=20)])] == ["descriptors"]
     assert list(resource_faults([occupied(growth_bytes=40 * MEBIBYTE, seconds=40)])) == []
+
+
+def test_clients_that_connect_late_are_no_leak() -> None:
+    late = occupied()
+    late.samples[:40] = [Sample(sample.time, sample.rss_bytes, 1, sample.cpu_s) for sample in late.samples[:40]]
+    assert list(resource_faults([occupied(), late, occupied()])) == []
+    leaking = [occupied(descriptors=20) for _ in range(3)]
+    assert [found.property for found in resource_faults([late, *leaking])] == ["descriptors"] * 3

@@ -6,7 +6,7 @@ Logs have no tracebacks, memory and file descriptors do not leak, and daemons ex
 import signal
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from statistics import median
+from statistics import median, median_high
 
 from totemd_chaos.ring import ChaosRing
 from totemd_lab.judges.recordings import DaemonRun, Sample
@@ -88,9 +88,11 @@ def _rss(samples: list[Sample]) -> int:
 
 def resource_faults(runs: Iterable[DaemonRun]) -> Iterator[Complaint]:
     """Check the totemd daemons for memory and file descriptor leaks."""
-    for run in runs:
-        if run.kind != "T":
-            continue
+    daemons = [run for run in runs if run.kind == "T"]
+    # On a busy machine, a daemon may still lack its clients after the warm-up. The others show what they cost.
+    counts = [usage.descriptors_first for run in daemons if (usage := usage_of(run))]
+    usual_descriptors = median_high(counts or [0])
+    for run in daemons:
         highest = max((sample.rss_bytes for sample in run.samples), default=0)
         if highest > RSS_MAX_BYTES:
             yield Complaint("memory", f"node {run.node} occupied {highest / MEBIBYTE:.0f} MiB")
@@ -101,8 +103,9 @@ def resource_faults(runs: Iterable[DaemonRun]) -> Iterator[Complaint]:
         if growth > RSS_GROWTH_MAX_BYTES:
             text = f"node {run.node} grew by {growth / MEBIBYTE:.1f} MiB in {usage.seconds:.0f} s"
             yield Complaint("memory", text)
-        if usage.descriptors_max - usage.descriptors_first > DESCRIPTORS_GROWTH_MAX:
-            text = f"node {run.node} had {usage.descriptors_max} descriptors open, {usage.descriptors_first} at first"
+        expected = max(usage.descriptors_first, usual_descriptors)
+        if usage.descriptors_max - expected > DESCRIPTORS_GROWTH_MAX:
+            text = f"node {run.node} had {usage.descriptors_max} descriptors open instead of {expected}"
             yield Complaint("descriptors", text)
 
 
