@@ -2,6 +2,6 @@
 
 from totemd import _moved
 
-__version__ = "0.6.0.dev0"
+__version__ = "0.6.0"
 
 _moved.install()
