@@ -176,3 +176,10 @@ def test_the_version_is_the_same_everywhere() -> None:
     assert subprocess.check_output([ROOT / "packaging/version"], text=True) == f"{__version__}\n"
     heading = "Unreleased" if ".dev" in __version__ else __version__
     assert re.findall("^## (.*)", (ROOT / "CHANGELOG.md").read_text(), re.M)[0] == heading
+
+
+def test_each_release_has_a_date_and_the_newest_is_first() -> None:
+    sections = re.findall(r"^## (\d.*)\n\n(.*)", (ROOT / "CHANGELOG.md").read_text(), re.M)
+    dates = {version: re.findall(r"^Released on (\d{4}-\d\d-\d\d)", text) for version, text in sections}
+    assert [version for version, date in dates.items() if not date] == []
+    assert list(dates.values()) == sorted(dates.values(), reverse=True)
