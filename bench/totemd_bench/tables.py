@@ -264,7 +264,9 @@ def _failures_table(results: Results, cells: Sequence[Cell], asked: dict[str, An
     caption = (
         "### The time to lose a host\n\nThe failure timeout is how long a host may be silent: "
         "corosync's token timeout, and the value that totemd reports.\n"
-        "A managed cluster's default is 1 s, or 5 s in a virtual machine, whatever the coefficient."
+        "A managed cluster's default is 1 s, or 5 s in a virtual machine, whatever the coefficient.\n"
+        "The longest gap can be shorter than the time until the new ring, "
+        "because the sequencer goes on ordering the survivors' messages until the token is overdue."
     )
     return f"{caption}\n\n{report.aligned(_without_empty_columns([heads, *rows]))}"
 
