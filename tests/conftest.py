@@ -35,7 +35,7 @@ sys.dont_write_bytecode = False
 # In any other language, argparse spends half of its time searching the disk for translations.
 os.environ["LANGUAGE"] = "C"
 
-# Six thousand tests make a large heap. With the default threshold, the garbage collector rescanned it during test
+# Thousands of tests make a large heap. With the default threshold, the garbage collector rescanned it during test
 # collection and in every simulation, which took a quarter of the time.
 gc.set_threshold(50_000)
 
