@@ -4,6 +4,7 @@ The pages link to files outside docs/ by their paths in the repository, so that 
 checkout. These hooks copy such files into the site and rewrite the links to match.
 """
 
+import json
 import os
 import re
 from pathlib import Path
@@ -11,6 +12,8 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
+
+from totemd.web.manual import RENAMED, former_pages
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -23,6 +26,16 @@ COPIED = [
 ]
 # A fenced code block, which is left alone, or a link.
 LINK = re.compile(r"^```.*?^```$|\[(?P<text>[^\[\]]*)\]\((?P<path>[^)\s#:]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
+# Only the browser knows the anchor that was asked for.
+REDIRECT = """\
+<!DOCTYPE html>
+<html lang="en">
+<meta charset="utf-8">
+<title>Moved</title>
+<script>location.replace({addresses}[location.hash] ?? "{page}" + location.hash)</script>
+<p>This page has <a href="{start}">moved</a>.</p>
+</html>
+"""
 
 
 def site_path(source: Path) -> str:
@@ -42,7 +55,7 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add the files from outside docs/, and one page with all examples."""
+    """Add the files from outside docs/, one page with all examples, and a redirect for each former page."""
     for source in COPIED:
         files.append(File.generated(config, site_path(source), abs_src_path=str(source)))
     sections = [
@@ -51,6 +64,19 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
         if path.is_file() and "__pycache__" not in path.parts
     ]
     files.append(File.generated(config, "examples.md", content="\n".join(["# Examples\n", *sections])))
+    for former, page in former_pages().items():
+        files.append(File.generated(config, as_html(former), content=redirect(former, page)))
+
+
+def as_html(address: str) -> str:
+    """Convert an address like "health.md#quorum" into that of the built page."""
+    return address.replace(".md", ".html")
+
+
+def redirect(former: str, page: str) -> str:
+    """Return the HTML that sends the readers of a former page, and of each of its headings, on to `page`."""
+    addresses = {old.removeprefix(former): as_html(new) for old, new in RENAMED.items() if old.startswith(former)}
+    return REDIRECT.format(addresses=json.dumps(addresses), page=as_html(page), start=addresses[""])
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:

@@ -1,14 +1,21 @@
-"""The commands of the administrator's tutorial of each release, run as printed on three booted hosts."""
+"""The commands of each release's tutorials for administrators, run as printed on three booted hosts with nginx."""
 
 import re
+import shutil
+from contextlib import ExitStack
 
 import pytest
 
-from totemd_lab.booted import NAMES, BootedCluster
-from totemd_lab.console import steps
-from totemd_lab.waiting import wait_until
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, ROOT
+from totemd_lab.console import Step, steps
+from totemd_lab.failover.clusters import WebServers
+from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
+
+# Up to 0.5.0 the web server had a page of its own, and the first page ended with a job under a lock.
+PAGES = ("tutorial-admin.md", "tutorial-services.md")
 
 
 def job_has_run(host):
@@ -16,25 +23,86 @@ def job_has_run(host):
     return file.exists() and re.search(r"\d\d:\d\d:\d\d", file.read_text()) is not None
 
 
-def test_the_tutorial_builds_a_cluster_and_fails_a_job_over(tutorials):
-    outputs = {}
-    with BootedCluster(NAMES) as cluster:
-        hosts = {host.name: host for host in cluster.nodes}
+class Reader:
+    """Types a tutorial's commands, and does what its prose asks for."""
+
+    def __init__(self, cluster, matches):
+        self.cluster = cluster
+        self.matches = matches
+        self.outputs = {}
+        self.served_by = []
+        self.failed = None
+
+    def follow(self, step):
+        cluster = self.cluster
+        if off := re.search(r"power off (\w+)", step.prose):
+            assert cluster.observer.wait_for_owner() == off[1]
+            self.fail(off[1])
+        if on := re.search(r"power (\w+) on", step.prose):
+            cluster.node(on[1]).start()
+
+        if step.command == "totemctl cluster join":
+            cluster.shell(step.host, step.command, self.outputs["totemctl cluster invite"], timeout_s=90)
+        elif step.command.startswith("apt install nginx"):
+            self.prepare_for_nginx()
+        elif step.command.startswith("totemctl lock"):
+            cluster.shell(step.host, f"systemd-run --unit clock -p StandardOutput=file:/lab/out/clock {step.command}")
+            cluster.wait("ling runs the job", lambda: job_has_run(cluster.node("ling")))
+        elif step.command == "totemctl watch":
+            self.fail_the_job_over()
+        else:
+            self.type(step)
+
+    def type(self, step):
+        output = "".join(self.cluster.type([step], self.matches, timeout_s=90))
+        self.outputs[step.command] = output
+        if step.command.startswith("curl"):
+            self.served_by += re.findall(r"hello from (\w+)", output)
+        if step.command == "totemctl why":
+            assert self.failed in output
+
+    def fail(self, name):
+        self.failed = name
+        faults.power_off(self.cluster, self.cluster.node(name))
+
+    def fail_the_job_over(self):
+        tope = self.cluster.node("tope")
+        assert not job_has_run(tope)
+        self.fail("ling")
+        self.cluster.wait("tope runs the job", lambda: job_has_run(tope))
+
+    def prepare_for_nginx(self):
+        if self.failed:
+            self.cluster.shell("tope", "systemctl stop clock")
+            self.cluster.node(self.failed).start()
+            self.cluster.shell(self.failed, "totemctl files wait --timeout 60", timeout_s=90)
+        # Not earlier: a host with several addresses would need `cluster create --address`.
+        self.cluster.add_subnet()
+
+
+def test_the_tutorial_builds_a_cluster_and_moves_nginx_without_an_overlap(tutorials):
+    if not (shutil.which("nginx") and shutil.which("curl")):
+        refuse("needs the packages nginx and curl")
+    # A later release prints every line that an earlier one has shown, and may add lines between them.
+    matches = Step.is_within if tutorials == ROOT / "docs" else Step.abridges
+    printed = [step for name in PAGES if (tutorials / name).exists() for step in steps(tutorials / name)]
+    with ExitStack() as stack:
+        cluster = WebServers(stack)
         for host in cluster.nodes:
             host.add_fuse()
-        for step in steps(tutorials / "tutorial-admin.md"):
-            host, command = hosts[step.host], step.command
-            if command == "totemctl cluster join":
-                cluster.shell(step.host, command, outputs["totemctl cluster invite"], timeout_s=90)
-            elif command.startswith("totemctl lock"):
-                cluster.shell(step.host, f"systemd-run --property StandardOutput=file:/lab/out/clock {command}")
-                assert wait_until(lambda: job_has_run(hosts["ling"]), 30), host.journal()
-            elif command == "totemctl watch":
-                assert not job_has_run(hosts["tope"])
-                hosts["ling"].kill()
-                assert wait_until(lambda: job_has_run(hosts["tope"]), 30), hosts["tope"].journal()
-            else:
-                (outputs[command],) = cluster.type([step], timeout_s=90)
-    assert outputs["cat /etc/totemd/shared/motd"] == "hello\n"
-    assert all(name in outputs["totemctl cluster nodes"] for name in NAMES)
-    assert "ling" in outputs["totemctl why"]
+        reader = Reader(cluster, matches)
+        for step in printed:
+            reader.follow(step)
+
+        assert all(name in reader.outputs["totemctl cluster nodes"] for name in NAMES)
+        assert "totemctl why" in reader.outputs
+        assert reader.served_by == ["hake", "ling", "ling"]
+        assert not cluster.observer.outcome(since=0).overlap
+        for name in NAMES:
+            assert cluster.node(name).property("nginx", "ActiveState") == "inactive"
+            assert "192.0.2.10" not in cluster.shell(name, "ip address")
+        # The cluster no longer controls the unit.
+        cluster.wait(
+            "nginx can be started by hand",
+            lambda: "hello" in cluster.shell("tope", "systemctl start nginx; curl -s http://127.0.0.1/", check=False),
+        )

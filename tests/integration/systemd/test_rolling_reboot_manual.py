@@ -8,7 +8,7 @@ import pytest
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, ROOT
-from totemd_lab.console import blocks, steps
+from totemd_lab.console import steps
 from totemd_lab.failover.clusters import WebServers
 from totemd_lab.requirements import refuse
 
@@ -38,7 +38,8 @@ def patch_and_reboot(cluster, name):
 def test_another_host_serves_during_each_reboot():
     if not (shutil.which("nginx") and shutil.which("curl")):
         refuse("needs the packages nginx and curl")
-    install, configure, add, *_ = blocks(ROOT / "docs/tutorial-services.md")
+    tutorial = ROOT / "docs/tutorial-admin.md"
+    set_up = steps(tutorial, "4. Prepare nginx") + steps(tutorial, "5. Add the service")
     with ExitStack() as stack:
         cluster = WebServers(stack)
         for host in cluster.nodes:
@@ -46,7 +47,7 @@ def test_another_host_serves_during_each_reboot():
         cluster.create_cluster(NAMES, failure_timeout_s=3)
         cluster.add_subnet()
         cluster.shell("hake", "totemctl files wait")
-        cluster.type(without_apt(install + configure + add))
+        cluster.type(without_apt(set_up))
         for name in NAMES:
             patch_and_reboot(cluster, name)
         assert not cluster.observer.outcome(since=0).overlap
