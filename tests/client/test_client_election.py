@@ -336,7 +336,7 @@ def test_cancelling_a_task_repeatedly_does_not_stop_its_resignation(node, path):
 
 
 def test_an_election_can_wait_for_a_node_that_has_not_started(monkeypatch):
-    manual = (Path(__file__).parents[2] / "docs" / "elections.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs" / "locks.md").read_text()
     tokens = []
 
     async def serve(token):

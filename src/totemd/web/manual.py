@@ -23,7 +23,10 @@ _LINK: Final = re.compile(r"(?:([\w-]+)\.md)?(#[\w-]+)?")
 RENAMED: Final = {
     "api.md": "python-api.md",
     "backup.md": "file-backup.md",
+    "coordination.md": "locks.md#lock-election-or-service",
     "docker-and-libvirt.md": "containers.md#with-a-unit-of-your-own",
+    "elections.md": "locks.md#leader-election",
+    "elections.md#failover-time": "locks.md#how-long-a-failover-takes",
     "ha-services.md": "services.md",
     "maintenance.md": "upgrade.md",
     "nodes.md": "change-node.md",
