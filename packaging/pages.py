@@ -150,7 +150,7 @@ MEANINGS: Final = {
     "nodelist.node.uuid": OWN + "the node's identity; written by `totemctl cluster`",
     "nodelist.node.public_key": OWN + "the node's public key; written by `totemctl cluster`",
     "nodelist.node.replaced_in": OWN
-    + "the version in which a new host [replaced](replace-node.md) the node; do not edit",
+    + "the version in which a new host [replaced](change-node.md#replace-a-dead-node) the node; do not edit",
     "nodelist.node.joining_votes": OWN + "votes that a joining node gets once it is a member; written by `totemctl "
     "cluster`",
     "nodelist.node.leaving": OWN + "remove the node as soon as it has left the ring; written by `totemctl cluster`",

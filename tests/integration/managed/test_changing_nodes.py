@@ -90,6 +90,12 @@ def follow(lab: NamespaceCluster, step: Step) -> None:
     assert worked, f"{PAGE.name}:{step.line}: {step.command}\n{results[-1]}\n{lab.describe()}"
 
 
+def follow_sections(lab: NamespaceCluster, *headings: str) -> None:
+    for heading in headings:
+        for step in steps(PAGE, heading):
+            follow(lab, step)
+
+
 def set_node(node: TotemdNode, words: str, status: int = 0) -> dict:
     found, output = shell(node, f"totemctl node set {words} --json")
     assert found == status, f"{output}\n{node.log_text()}"
@@ -102,13 +108,10 @@ def ip(node: TotemdNode, verb: str, address: str, interface: str = "eth0") -> No
 
 def test_the_manual_page(make_lab: LabMaker) -> None:
     lab = start(make_lab, 3, "udp", "192.0.2.{}")
-    printed = list(steps(PAGE))
-    first_stop = next(index for index, step in enumerate(printed) if step.command.startswith("systemctl"))
     with undisturbed(lab):
-        for step in printed[:first_stop]:
-            follow(lab, step)
-    for step in printed[first_stop:]:
-        follow(lab, step)
+        follow_sections(lab, "Move a running node", "Move the cluster to another subnet")
+        follow_sections(lab, "Move the cluster to a separate network", "Rename a node", "Change votes")
+    follow_sections(lab, "Move a stopped node", "Recover without quorum")
     assert wait_until(lambda: not list(lab.directory.glob("*/state/address-*")), 10)
 
 

@@ -1,21 +1,22 @@
-"""Types each procedure of docs/replace-node.md on real daemons and file stores on loopback."""
+"""Types each replacement of docs/change-node.md on real daemons and file stores on loopback."""
 
 import shlex
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from totemd.client import open_files
 from totemd.seal.keys import KeyRing
-from totemd_lab.console import SWITCH_ON, steps
+from totemd_lab.console import SWITCH_ON, blocks, steps
 from totemd_lab.loopback import Witness, settled, ticket, wait_for_state
 from totemd_lab.places import SLOWNESS
 from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
-PAGE = Path(__file__).parents[3] / "docs" / "replace-node.md"
+PAGE = Path(__file__).parents[3] / "docs" / "change-node.md"
 
 
 class Site:
@@ -94,12 +95,21 @@ def sending_key(host):
     return KeyRing.parse(host.key.read_bytes()).sending
 
 
+def for_two_nodes(step):
+    """Adapt a step that replaces tope, the third of three nodes, to ling, the second of two."""
+
+    def adapt(text):
+        return text.replace("tope", "ling").replace("3", "2")
+
+    return replace(step, host=adapt(step.host), command=adapt(step.command), shown=list(map(adapt, step.shown)))
+
+
 def test_three_nodes_and_another_address(site):
     hake, ling, tope, spare = site.create("hake", "ling", "tope", spare_address=9)
     assert "tope: it is running" in hake.run("invite", "--replace", "3", status=1)
     assert "cannot be combined" in hake.run("invite", "--replace", "3", "--votes", "2", status=64)
     version = hake.status()["configuration"]["version"]
-    site.type(steps(PAGE, "Three or more nodes"))
+    site.type(steps(PAGE, "Replace a dead node"))
     settled([hake, ling, spare])
     assert sending_key(hake) == sending_key(spare) != sending_key(tope)
     assert "would undo the replacement of tope" in ling.run("config", "rollback", str(version), status=1)
@@ -122,7 +132,10 @@ def test_two_nodes_and_a_witness(site, witness):
         wait_for_state("ready", *(site.host(name).socket for name in names))
 
     wait_until_covered("hake", "ling")
-    site.type(steps(PAGE, "Two nodes and a witness"))
+    power_off, *replacement = map(for_two_nodes, blocks(PAGE, "Replace a dead node")[0])
+    site.type([power_off])
+    wait_for_state("holding", hake.socket)
+    site.type(replacement)
     wait_until_covered("hake", "spare")
     ling.start()
     wait_for_state("refused", ling.socket)

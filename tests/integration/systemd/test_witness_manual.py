@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
 def test_the_manual_from_adding_a_witness_to_removing_it():
     add, remove = blocks(PAGE)
-    [take_over] = blocks(PAGE.with_name("replace-node.md"), "A stale survivor")
+    [take_over] = blocks(PAGE.with_name("change-node.md"), "A stale survivor")
     with ExitStack() as stack:
         site = WitnessedPair(stack, failure_timeout_s=2)
         assert "ready" in site.type(add)[-1]
