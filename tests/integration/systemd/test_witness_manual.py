@@ -12,7 +12,8 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
 
 def test_the_manual_from_adding_a_witness_to_removing_it():
-    add, remove = blocks(PAGE)
+    [add] = blocks(PAGE, "Add a witness")
+    [remove] = blocks(PAGE, "Remove or replace the witness")
     [take_over] = blocks(PAGE.with_name("change-node.md"), "A stale survivor")
     with ExitStack() as stack:
         site = WitnessedPair(stack, failure_timeout_s=2)
