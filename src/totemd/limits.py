@@ -251,5 +251,9 @@ SERVICE_LOG_LINES_MAX: Final = 10
 SERVICE_LOG_LINE_MAX: Final = 300
 """The maximum number of characters in each of the log lines that are kept of a service's failure."""
 
+UNIT_LOG_LINES: Final = 10
+"""The number of lines that a node gives of a unit's log by default, and that release 0.5.0 always gives."""
+UNIT_LOG_LINES_MAX: Final = 1000
+
 SERVICE_PARTS_MAX: Final = 64
 """The maximum number of systemd units and floating addresses in one highly available service."""

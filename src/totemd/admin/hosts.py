@@ -16,6 +16,7 @@ from totemd.ha.admin.inquiry import ask_for_log
 from totemd.ha.core.model.inquiries import LogAnswer, LogInquiry
 from totemd.ha.logs import bounded
 from totemd.ids import NodeId
+from totemd.limits import UNIT_LOG_LINES, UNIT_LOG_LINES_MAX
 from totemd.record import record
 from totemd.services.questions.topics import Failure
 
@@ -81,10 +82,15 @@ class UnitLog:
 
 
 @operation(Declaration("Unit log", "node log NODE UNIT", route="GET /nodes/{nodeid}/log", right="unit_log"))
-def read_unit_log(session: Session, node: NodeName, unit: Annotated[str, Field("Unit", 1, 255)]) -> UnitLog:
+def read_unit_log(
+    session: Session,
+    node: NodeName,
+    unit: Annotated[str, Field("Unit", 1, 255)],
+    lines: Annotated[int, Field("Lines", 1, UNIT_LOG_LINES_MAX)] = UNIT_LOG_LINES,
+) -> UnitLog:
     """Show the last log lines of a unit on any node. The unit must belong to a service or to totemd."""
     found = find_node(session.daemon.nodes(), node)
-    inquiry = LogInquiry(found.nodeid, unit)
+    inquiry = LogInquiry(found.nodeid, unit, lines)
     try:
         inquiry.validate()
     except InvalidDocument as error:
@@ -103,4 +109,4 @@ def read_unit_log(session: Session, node: NodeName, unit: Annotated[str, Field("
         raise CommandError(f"the answer of {label} is invalid ({error}): {there}", "failed") from None
     if answer.refusal:
         raise CommandError(printable(answer.refusal), "not_exist")
-    return UnitLog(found.nodeid, unit, bounded([visible(session, line) for line in answer.lines]))
+    return UnitLog(found.nodeid, unit, bounded([visible(session, line) for line in answer.lines], lines))

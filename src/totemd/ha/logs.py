@@ -34,7 +34,7 @@ def decode_log(data: bytes) -> tuple[str, ...]:
     return bounded(data.decode(errors="replace").splitlines())
 
 
-def bounded(lines: Sequence[str]) -> tuple[str, ...]:
-    """Return the last of `lines`, shortened and safe to print."""
-    last = lines[-SERVICE_LOG_LINES_MAX:]
+def bounded(lines: Sequence[str], count: int = SERVICE_LOG_LINES_MAX) -> tuple[str, ...]:
+    """Return the last `count` of `lines`, shortened and safe to print."""
+    last = lines[-count:]
     return tuple(printable(line[:SERVICE_LOG_LINE_MAX])[:SERVICE_LOG_LINE_MAX] for line in last)

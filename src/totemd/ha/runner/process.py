@@ -38,7 +38,6 @@ from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
 from totemd.ha.fencing.agent import call_stored
 from totemd.ha.host_files import HOST_ID as HOST_ID
-from totemd.ha.logs import bounded
 from totemd.ha.node_names import NodeNames
 from totemd.ha.runner import review, trials
 from totemd.ha.runner.activation.presence import Leftover, read_leftovers
@@ -53,6 +52,7 @@ from totemd.ha.runner.guests.qemu.orders import Order, Reply
 from totemd.ha.runner.hazards import all_hazards
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.journal import Journal
 from totemd.ha.runner.notes import Notes
 from totemd.ha.runner.pacing import Heap, Pacer
 from totemd.ha.runner.sources.scheduler import Scheduler
@@ -161,6 +161,7 @@ class RunnerProcess:
         self._runner = Runner(me, self, _boot_id(), capacity_mib(total_bytes))
         self._inventory = Inventory(self._wake, self._log_rate_limited)
         self._network = Network(deadman.pulse.acting)
+        self._journal = Journal()
         self._inquiries = Inquiries(
             None,
             DEFAULT_SOCKET,
@@ -441,7 +442,7 @@ class RunnerProcess:
             known.update(path.parent.stem for path in host_files.drop_ins())
         if not (inquiry.is_for_cluster_unit or inquiry.unit in known or template_of(inquiry.unit) in known):
             return LogAnswer(refusal=f"{inquiry.unit} belongs neither to a highly available service nor to totemd")
-        return LogAnswer(bounded(await self._inventory.systemd.log([inquiry.unit])))
+        return await self._journal.answer(inquiry)
 
     async def _prepare(self, files: Mapping[str, tuple[int, bytes]]) -> None:
         """Parse the changed files and build the new services' workloads, with pauses."""

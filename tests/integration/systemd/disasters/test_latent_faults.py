@@ -335,6 +335,10 @@ def test_any_node_shows_the_load_and_the_logs_of_another(make_site):
     assert len(hosts) == 2
     assert all(0 < each["memory_available_bytes"] < each["memory_bytes"] and each["disks"] for each in hosts)
     assert "Started app.service" in site.shell("n2", "totemctl node log n1 app.service")
+    lines = site.shell("n2", "totemctl node log n1 totemd.service --lines 1000").splitlines()
+    assert len(lines) > 10
+    assert "Starting totemd.service" in lines[0]
+    assert len(site.shell("n2", "totemctl node log n1 totemd.service").splitlines()) == 10
     assert "belongs neither" in site.shell("n2", "totemctl node log n1 writer.service", check=False)
     assert "invalid unit" in site.shell("n2", "totemctl node log n1 '*.service'", check=False)
     command = "setpriv --reuid=65534 --regid=65534 --clear-groups totemctl node log n1 app.service"

@@ -2,7 +2,7 @@
 
 from totemd.cli.services.parsers import add_cluster_commands as add_drain_commands
 from totemd.durations import Duration
-from totemd.limits import LINKS_MAX, VOTES_MAX
+from totemd.limits import LINKS_MAX, UNIT_LOG_LINES, UNIT_LOG_LINES_MAX, VOTES_MAX
 from totemd.presentation.terminal.command_line import (
     CHANGE_EXIT_HELP,
     Commands,
@@ -99,7 +99,7 @@ example:
         "log",
         "admin.hosts:read_unit_log",
         "show a unit's last log lines on any node",
-        "Show the last 10 log lines of a unit on any node. The unit must belong to a highly available service or to "
+        "Show the last log lines of a unit on any node. The unit must belong to a highly available service or to "
         "totemd. This needs root, and writable shared files on both nodes.",
         """\
 Exit status: 0 done, 1 error, 2 no quorum, 64 usage error.
@@ -109,6 +109,13 @@ example:
     )
     log.add_argument("node", metavar="NODE", help="the node's name or id")
     log.add_argument("unit", metavar="UNIT", help="the unit's full name")
+    log.add_argument(
+        "--lines",
+        metavar="N",
+        type=number(1, "number of lines", UNIT_LOG_LINES_MAX),
+        default=UNIT_LOG_LINES,
+        help=f"show up to N lines, at most {UNIT_LOG_LINES_MAX} (default: {UNIT_LOG_LINES})",
+    )
 
 
 def _add_daemon_commands(commands: Commands) -> None:

@@ -11,6 +11,7 @@ from totemd.ha.core.model.definitions import (
 )
 from totemd.ha.core.model.reports import Caveat, ManagedUnit
 from totemd.ids import NodeId
+from totemd.limits import UNIT_LOG_LINES
 from totemd.record import record
 
 
@@ -57,6 +58,8 @@ class LogInquiry:
 
     nodeid: NodeId
     unit: str
+    lines: int = UNIT_LOG_LINES
+    """Release 0.5.0 ignores this."""
 
     def validate(self) -> None:
         """Raise InvalidDocument unless `unit` is the name of one unit. journalctl would also take a pattern."""
