@@ -180,6 +180,7 @@ class FakeHost:
     def __init__(self, portal, node, store):
         self.portal, self.node, self.store = portal, node, store
         self.faults, self.workloads, self.task = set(), {}, None
+        self.journal = []
         self.power_off = lambda: None
 
     def boot(self):
@@ -239,7 +240,8 @@ class FakeHost:
                 await anyio.sleep(0.02)
 
     async def _log(self, inquiry):
-        return LogAnswer((f"{inquiry.unit} on node {self.node.nodeid}\x1b",))
+        lines = (f"{inquiry.unit} on node {self.node.nodeid}\x1b", *self.journal)
+        return LogAnswer(lines[-inquiry.lines :])
 
     async def _assess(self, inquiry):
         if "mute" in self.faults:

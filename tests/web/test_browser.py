@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 ROOT = Path(__file__).parents[2]
 SCREENS = {"phone": (375, 740, "dark"), "desktop": (1280, 900, "light")}
+LAPTOP = {"width": 1366, "height": 768}
 
 
 @pytest.fixture(scope="module")
@@ -77,6 +78,11 @@ def check(page, name):
         violations = page.evaluate("axe.run({resultTypes: ['violations']}).then(found => found.violations)")
         assert [(each["id"], each["nodes"][0]["html"]) for each in violations] == [], (name, screen)
         assert page.evaluate("document.documentElement.scrollWidth") <= width, (name, screen)
+
+
+def bottom(locator):
+    box = locator.bounding_box()
+    return box["y"] + box["height"]
 
 
 def log_in(page, cluster, path, token="admin"):
@@ -393,23 +399,160 @@ def test_a_file_is_uploaded_and_its_versions_are_compared(page, cluster, tmp_pat
     check(page, "diff")
 
 
-def test_an_admin_sees_the_log_of_a_failure(page, cluster, hosts):
+def test_the_log_of_a_failure_stands_above_the_nodes_journal(page, cluster, hosts):
     hosts[1].faults.add("crashes")
     cluster.api("PUT", "/services/web?wait_s=0", {"units": ["nginx.service"], "prefer": [2]})
     log_in(page, cluster, "/services")
     press(page, "Failure log of ling")
-    page.locator("#action-output", has_text="journal line 49").wait_for()
-    check(page, "log")
+    page.locator("#log-saved", has_text="journal line 49").wait_for()
+    page.locator("#log-text", has_text="nginx.service on node 2").wait_for()
+    check(page, "failure-log")
+    hosts[1].journal.append("a later line")
+    page.locator("#log-text", has_text="a later line").wait_for()
     hosts[1].faults.clear()
 
 
-def test_the_log_of_any_unit_of_a_service_is_shown(page, cluster, hosts):
+def test_the_log_of_any_unit_of_a_service_or_of_totemd_is_shown(page, cluster, hosts):
     cluster.api("PUT", "/services/web", {"units": ["php.service", "nginx.service"], "prefer": [2]})
     log_in(page, cluster, "/services", "oncall")
     press(page, "Log")
+    page.locator("#log-text", has_text="nginx.service on node 2").wait_for()
     page.get_by_label("Unit", exact=True).select_option("php.service")
-    press(page, "Show")
-    page.locator("#action-output", has_text="php.service on node 2").wait_for()
+    page.locator("#log-text", has_text="php.service on node 2").wait_for()
+
+    page.goto(f"{cluster.web.url}/node?id=3")
+    press(page, "Unit log")
+    page.locator("#log-text", has_text="totemd.service on node 3").wait_for()
+    for unit, place, text in (("*", "state", "invalid unit"), ("totemd-files.service", "text", "totemd-files.service")):
+        page.get_by_label("Unit", exact=True).fill(unit)
+        page.keyboard.press("Enter")
+        page.locator(f"#log-{place}", has_text=text).wait_for()
+
+
+class OpenLog:
+    """The log of a service on ling, in a page whose timers the test advances."""
+
+    def __init__(self, page, cluster, hosts, token="oncall"):
+        self.page, self.journal = page, hosts[1].journal
+        self.text = page.locator("#log-text")
+        self.journal += [f"line {number}" for number in range(1200)]
+        cluster.api("PUT", "/services/web", {"units": ["nginx.service"], "prefer": [2], "grace_s": 60})
+        page.clock.install()
+        log_in(page, cluster, "/services?name=web", token)
+        page.evaluate("""() => {
+          const plain = fetch;
+          window.asked = 0;
+          window.fetch = (path, options) => {
+            window.asked += path.includes("/log?");
+            return plain(path, options);
+          };
+        }""")
+        press(page, "Log")
+        self.wait_for("line 1199")
+
+    def wait_for(self, text):
+        self.text.filter(has_text=text).wait_for()
+
+    def lines(self):
+        return self.text.text_content().split("\n")
+
+    def requests_in(self, seconds):
+        before = self.page.evaluate("asked")
+        for _ in range(seconds // 2):
+            self.page.clock.fast_forward(2000)
+            self.page.wait_for_timeout(50)
+        return self.page.evaluate("asked") - before
+
+
+def test_a_log_follows_shows_more_and_stays_masked_text(page, cluster, hosts):
+    log = OpenLog(page, cluster, hosts)
+    assert log.lines() == log.journal[-100:]
+    log.journal += ["<img src=x> `a`", "password=hunter2", "x" * 300]
+    log.wait_for("xxx")
+    assert log.lines() == [*log.journal[-100:-2], "password=***", "x" * 300]
+    assert log.text.locator("*").count() == 0
+    assert log.text.evaluate("box => box.scrollHeight - box.scrollTop - box.clientHeight") < 2
+    assert 1 <= log.requests_in(20) <= 12
+    check(page, "log")
+    # A smaller window is no reason to pause.
+    page.set_viewport_size({"width": 600, "height": 500})
+    log.journal.append("after the resize")
+    log.wait_for("after the resize")
+    page.get_by_label("Lines").select_option("1000")
+    log.wait_for("line 204")
+    assert len(log.lines()) == 1000
+    assert log.requests_in(20) <= 3
+    # The API's default is that of release 0.5.0.
+    path = "/nodes/2/log?unit=nginx.service"
+    assert cluster.api("GET", path).body["lines"] == log.journal[-10:]
+    for lines in ("0", "1001", "many"):
+        cluster.api("GET", f"{path}&lines={lines}", status=400)
+    cluster.api("GET", f"{path}&lines=100", role="operator", status=403)
+
+
+def test_a_log_rests_while_it_is_read_hidden_or_closed(page, cluster, hosts):
+    log = OpenLog(page, cluster, hosts)
+    hide = "Object.defineProperty(document, 'hidden', {value: true, configurable: true})"
+    for number, (begin, end) in enumerate(
+        (
+            ("box.scrollTop = 100", "box.scrollTop = box.scrollHeight"),
+            ("getSelection().setBaseAndExtent(box.firstChild, 2, box.firstChild, 30)", "getSelection().empty()"),
+            (hide, "delete document.hidden"),
+            ("document.getElementById('log-follow').click()",) * 2,
+        )
+    ):
+        look = "box => [box.textContent, box.scrollTop, getSelection().toString()]"
+        log.text.evaluate(f"box => {{ {begin} }}")
+        before = log.text.evaluate(look)
+        log.journal.append(f"news {number}")
+        assert log.requests_in(10) == 0, begin
+        assert log.text.evaluate(look) == before, begin
+        log.text.evaluate(f"box => {{ {end} }}")
+        log.wait_for(f"news {number}")
+    page.keyboard.press("Escape")
+    page.wait_for_function("() => !document.getElementById('log-text').textContent")
+    assert log.requests_in(10) == 0
+
+
+def test_a_log_outlasts_an_error_and_ends_with_the_login(page, cluster, hosts):
+    with blocking.connect(cluster.nodes[0].socket) as client:
+        log = OpenLog(page, cluster, hosts, client.token_create("reader", "oncall"))
+        page.route("**/log?*", lambda route: route.abort())
+        page.locator("#log-state", has_text="No reply").wait_for()
+        assert log.lines() == log.journal[-100:]
+        page.unroute("**/log?*")
+        log.journal.append("back again")
+        log.requests_in(10)
+        log.wait_for("back again")
+        client.token_revoke("reader")
+    page.locator("#log-state", has_text="Not following").wait_for()
+    assert log.requests_in(20) == 0
+
+
+def test_a_services_page_leads_with_its_state_and_has_its_history(page, cluster, hosts):
+    for name in ("web", "other"):
+        cluster.api("PUT", f"/services/{name}", {"units": [f"{name}.service"], "prefer": [2], "grace_s": 60})
+    cluster.api("POST", "/services/web/move", {"nodeid": 3})
+    page.set_viewport_size(LAPTOP)
+    log_in(page, cluster, "/services?name=web")
+    page.locator("#events", has_text="move web to tope").wait_for()
+    page.locator("#state", has_text="tope").wait_for()
+    assert page.locator("h1").inner_text() == "web running"
+    assert "other" not in page.locator("#events").inner_text()
+    for name in ("Log", "Restart", "Stop", "Edit", "Move to ling"):
+        assert bottom(page.get_by_role("button", name=name, exact=True)) <= LAPTOP["height"]
+    shown = page.locator("main").inner_text().lower()
+    assert "observed" not in shown
+    assert "fencing token" not in shown
+    check(page, "service")
+
+    page.get_by_text("Diagnostic details").press("Enter")
+    token = cluster.api("GET", "/services/web").body["token"]
+    assert page.locator("dt:text('Fencing token') + dd").inner_text() == str(token)
+    assert page.locator("dt:text('Observed on ling') + dd").inner_text().startswith("absent")
+    check(page, "service-diagnostics")
+    press(page, "Log of ling")
+    page.locator("#log-text", has_text="web.service on node 2").wait_for()
 
 
 def test_the_page_agrees_with_itself_about_drained_nodes(page, cluster, hosts):
@@ -469,8 +612,9 @@ def test_a_service_is_moved_stopped_and_removed(page, cluster):
         page.locator("#service-web", has_text="localhost/<b>").wait_for()
         check(page, "services")
         press(page, "Log")
-        page.locator("#action-output", has_text="nginx.service on node 1").wait_for()
+        page.locator("#log-text", has_text="nginx.service on node 1").wait_for()
         page.keyboard.press("Escape")
+        page.get_by_role("link", name="Services").click()
         for button, owner in (
             ("Move to ling", "ling"),
             ("Drain ling", "hake"),
@@ -559,14 +703,40 @@ def test_32_nodes_in_a_split(page, tmp_path, capsys):
             assert ctl.main(["web", "login", f"--socket={tmp_path}/login.sock"]) == 0
             page.goto(capsys.readouterr().out.split()[0])
             page.locator("#verdict", has_text="Critical").wait_for()
-            assert page.locator("#nodes tbody tr").count() == 32
-            assert page.locator("#node-2 [data-label=Memory]").inner_text() == "unknown"
-            ring = page.locator("svg.ring").bounding_box()
-            assert ring["y"] + ring["height"] < 900
+            assert page.locator("#ring tbody tr").count() == 32
+            assert page.locator("#nodes .counts .mark").all_inner_texts() == ["16 absent", "16 member"]
+            assert page.locator("#node-17 [data-label=Memory]").inner_text() == "unknown"
+            # Without the shared files, nobody knows whether there are services.
+            assert "cannot be shown" in page.locator("#services").inner_text()
             check(page, "split")
             page.goto(f"{web.url}/network")
             check(page, "network-32")
             assert page.locator("#loss_percent td.bad").count() == 15
+
+
+@pytest.mark.parametrize(("nodes", "services", "lost"), [(3, 0, 0), (3, 3, 1), (3, 300, 1), (32, 3, 0), (32, 300, 5)])
+def test_the_overview_begins_with_problems_services_and_nodes(page, tmp_path, capsys, nodes, services, lost):
+    with (
+        large_cluster(tmp_path, nodes, services, lost) as (daemon, node),
+        web_service(tmp_path, daemon.path, node.store.socket),
+    ):
+        assert ctl.main(["web", "login", f"--socket={tmp_path}/login.sock"]) == 0
+        page.set_viewport_size(LAPTOP)
+        page.goto(capsys.readouterr().out.split()[0])
+        parts = [page.locator(each) for each in (".problems", "#services", "#nodes")]
+        assert bottom(parts[2]) <= LAPTOP["height"]
+        assert bottom(parts[1]) <= LAPTOP["height"]
+        # What needs attention is among the few rows.
+        assert parts[2].locator("tbody tr", has_text="absent").count() == lost
+        assert sum(int(text.split()[0]) for text in parts[1].locator(".counts a").all_inner_texts()) == services
+        if lost:
+            assert parts[1].locator("tbody .mark").first.inner_text() != "running"
+        check(page, f"overview-{nodes}-{services}")
+
+        page.set_viewport_size({"width": 375, "height": 740})
+        tops = [each.bounding_box()["y"] for each in (*parts, page.locator("#charts"), page.locator("svg.ring"))]
+        assert tops == sorted(set(tops))
+        assert tops[1] < 740
 
 
 def test_one_of_1000_services_is_found(page, tmp_path, capsys):
@@ -576,7 +746,7 @@ def test_one_of_1000_services_is_found(page, tmp_path, capsys):
     ):
         assert ctl.main(["web", "login", f"--socket={tmp_path}/login.sock"]) == 0
         page.goto(capsys.readouterr().out.split()[0])
-        assert "37 %" in page.locator("#node-32").inner_text()
+        assert "37 %" in page.locator("#node-1").inner_text()
         page.get_by_role("link", name="All 1000 services").click()
         page.get_by_role("link", name="Next").click()
         page.get_by_text("51 to 100 of 1000").wait_for()

@@ -44,7 +44,7 @@ from totemd.web.guard import Guard
 from totemd.web.http.semantics import Semantics
 from totemd.web.logins import Logins
 from totemd.web.manual import manual_url
-from totemd.web.service_table import service_table
+from totemd.web.service_table import service_table, state_tone
 from totemd.web.source import Source
 from totemd.web.views import Views, colour
 
@@ -271,6 +271,7 @@ def _templates() -> Environment:
         "quorum_effect": quorum_effect,
         "service_fields": service_fields,
         "service_table": service_table,
+        "state_tone": state_tone,
         "abbreviated": abbreviated,
         "node_list": node_list,
         "service_rows": service_rows,

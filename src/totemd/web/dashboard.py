@@ -1,6 +1,6 @@
 """Prepares the content of the dashboard: problem cards, the quorum margin and the rows of the node table."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.doctor.checks import may_fail
@@ -16,6 +16,7 @@ from totemd.presentation.findings import Explanation, explanations
 from totemd.presentation.status import LOSS_PERCENT, figures
 from totemd.presentation.times import ago
 from totemd.record import record
+from totemd.web.gauges import Gauge
 from totemd.web.source import ClusterSnapshot
 
 
@@ -85,6 +86,20 @@ def node_row(node: Node, seen: ClusterSnapshot, starts: Mapping[int, HistoryEven
         loss="" if loss_percent is None else render.loss_text(loss_percent),
         is_lossy=(loss_percent or 0.0) >= LOSS_PERCENT,
     )
+
+
+def by_urgency(
+    rows: Sequence[NodeRow], drained: Collection[int], gauges: Mapping[int, Sequence[Gauge]]
+) -> list[NodeRow]:
+    """Return the rows of the absent nodes, then those of the drained or overloaded ones, then the rest."""
+
+    def rank(row: NodeRow) -> int:
+        if row.node.state != "member":
+            return 0
+        is_overloaded = any(gauge.is_high for gauge in gauges.get(row.node.nodeid, ()))
+        return 1 if is_overloaded or row.node.nodeid in drained else 2
+
+    return sorted(rows, key=rank)
 
 
 def _replica_state(node: Node, store: StoreStatus | None) -> str:

@@ -10,6 +10,8 @@ from totemd.record import record
 ROWS_MAX: Final = 50
 SEARCH_LENGTH_MAX: Final = 200
 
+_URGENCY: Final = {"bad": 0, "warning": 1}
+
 
 @record
 class ServiceTable:
@@ -23,6 +25,15 @@ class ServiceTable:
     next: int | None
 
 
+def state_tone(state: str) -> str:
+    """Return the CSS class of a service's state."""
+    if state in (State.FAILED, State.BLOCKED, State.LOST, State.INVALID):
+        return "bad"
+    if state == State.STOPPED:
+        return ""
+    return "good" if state == State.RUNNING else "warning"
+
+
 def service_table(
     services: Iterable[ServiceStatus], search: str = "", first: int = 0, rows_max: int = ROWS_MAX
 ) -> ServiceTable:
@@ -30,7 +41,7 @@ def service_table(
     search = search[:SEARCH_LENGTH_MAX]
     words = search.casefold().split()
     matches = [service for service in services if _matches(service, words)]
-    matches.sort(key=lambda service: service.state in (State.RUNNING, State.STOPPED))
+    matches.sort(key=lambda service: _URGENCY.get(state_tone(service.state), len(_URGENCY)))
     if first >= len(matches):
         first = 0
     end = first + rows_max

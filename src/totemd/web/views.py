@@ -19,6 +19,7 @@ from totemd.client.api_tokens import token_list
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent, Node, as_map
 from totemd.client.requests import Request
+from totemd.diagnosis.changes import is_about_services
 from totemd.diagnosis.doctor.report import PROBLEM, ReportLine, line_of, summary
 from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
@@ -32,7 +33,7 @@ from totemd.presentation.status import LOSS_PERCENT, change_lines, cluster_lines
 from totemd.web.callers import ANONYMOUS, Caller, daemon_as
 from totemd.web.charts import draw_charts
 from totemd.web.configuration_view import configuration
-from totemd.web.dashboard import node_row, problem_cards, quorum_margin
+from totemd.web.dashboard import by_urgency, node_row, problem_cards, quorum_margin
 from totemd.web.files_view import files, locks
 from totemd.web.gauges import Gauge, gauges
 from totemd.web.incidents import colour as colour
@@ -46,7 +47,7 @@ from totemd.web.view import Query, ViewResult, message_page, number
 T = TypeVar("T")
 
 EVENTS_SHOWN: Final = 100
-"""The number of incidents on one page of the history."""
+"""The number of incidents on one page of the history, and of events on a service's page."""
 
 OF_NODE_SHOWN: Final = 20
 
@@ -83,13 +84,15 @@ class Views:
         if seen is None:
             return "away.html", {"problem": problem}
         status, names = seen.status, names_of(seen.nodes)
+        rows = [node_row(node, seen, self._source.starts) for node in seen.nodes]
+        usage = _gauges(seen)
         return "cluster.html", {
             "seen": seen,
             "problem": problem,
             "verdict": "unknown" if problem else seen.verdict.name.lower(),
             "cards": problem_cards(seen),
             "checks": check_reports(grouped(seen.results)),
-            "gauges": _gauges(seen),
+            "gauges": usage,
             "margin": quorum_margin(status, seen.measured.voters if seen.measured else None),
             "charts": draw_charts(self._source.samples.latest(), time.monotonic()),
             "names": names,
@@ -99,7 +102,10 @@ class Views:
                 *_grouped(cluster_lines(status, change_lines(None, quorate=status.quorate))),
                 *_grouped(detector_lines(status)),
             ],
-            "nodes": [node_row(node, seen, self._source.starts) for node in seen.nodes],
+            "nodes": rows,
+            "urgent_nodes": by_urgency(rows, seen.services.drained, usage),
+            "states": Counter(service.state for service in seen.services.services),
+            "unavailable": _why_no_services(seen),
         }
 
     async def _latest_snapshot(self) -> tuple[ClusterSnapshot | None, str]:
@@ -159,24 +165,30 @@ class Views:
         }
 
     async def services(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
-        """Build the page that shows the highly available services, maintenance mode and the drained nodes."""
+        """Build the page of the service `name`, or else the list of services, maintenance mode and the drained nodes.
+
+        A list with a single match also shows that service.
+        """
         seen, problem = await self._latest_snapshot()
-        if seen is None or (measured := seen.measured) is None:
+        if seen is None or seen.measured is None:
             return "away.html", {"problem": problem}
         services = seen.services.services
-        chosen = [service for service in services if service.name == query.get("name")]
-        table = service_table(chosen or services, query.get("q", ""), number(query.get("from")))
-        detailed = table.rows if table.matches == 1 else []
-        cards = problem_cards(seen, detailed[0].name if detailed else "")
+        table = service_table(services, query.get("q", ""), number(query.get("from")))
+        named = next((service for service in services if service.name == query.get("name")), None)
+        service = named or (table.rows[0] if table.matches == 1 else None)
+        cards = problem_cards(seen, service.name if service else "")
+        events = [event for event in reversed(seen.events) if service and is_about_services(event, service.name)]
         return "services.html", {
             "table": table,
-            "detailed": detailed,
+            "service": service,
+            "is_alone": named is not None,
+            "events": events[:EVENTS_SHOWN],
             "states": Counter(service.state for service in services),
             "seen": seen,
             "problem": problem,
             "names": names_of(seen.nodes),
             "overview": seen.services,
-            "unavailable": measured.services_error if measured.store else measured.store_reply.evidence,
+            "unavailable": _why_no_services(seen),
             "cards": [card for card in cards if card.check in (SERVICES.id, FAILOVER.id)],
         }
 
@@ -239,6 +251,14 @@ def _after_failure(seen: ClusterSnapshot, node: Node) -> tuple[QuorumForecast | 
         return measured.voters.quorum_without([node.nodeid]), None
     forecast = measured.view.forecast(node.nodeid)
     return forecast.quorum, forecast
+
+
+def _why_no_services(seen: ClusterSnapshot) -> str:
+    """Return why the services could not be read, or ""."""
+    measured = seen.measured
+    if measured is None:
+        return "they have not been read yet"
+    return measured.services_error if measured.store else measured.store_reply.sentence
 
 
 def _gauges(seen: ClusterSnapshot) -> dict[int, list[Gauge]]:

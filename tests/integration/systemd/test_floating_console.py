@@ -240,7 +240,7 @@ def test_the_overview_shows_what_the_manuals_screenshots_do(tmp_path):
         page.get_by_role("cell", name="running").nth(2).wait_for()
         for wait_ms in [0] + [60_000] * MINUTES:
             page.wait_for_timeout(wait_ms)
-            height = page.locator("#checks").bounding_box()["y"]
+            height = page.locator("#ring").bounding_box()["y"]
             clip = {"x": 0, "y": 0, "width": 1280, "height": height}
             page.screenshot(path=f"{directory}/web-cluster.png", full_page=True, clip=clip, caret="initial")
 

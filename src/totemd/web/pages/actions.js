@@ -50,7 +50,7 @@ async function carryOut(action, fields, query) {
   const response = await send(action, fields, query);
   if (response.headers.has("Content-Disposition")) return { message: `Downloaded ${await save(response)}.` };
   const reply = response.status === 204 ? {} : await response.json();
-  if (action.shows) return DISPLAYS[action.shows](reply, action);
+  if (action.shows) return DISPLAYS[action.shows](reply);
   const [key, message] = action.reveals ?? [];
   return { message: message ?? "Done.", nodes: remarks(reply, response.headers), text: reply[key] };
 }

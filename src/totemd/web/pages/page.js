@@ -3,6 +3,7 @@
 import { confirmAction, save } from "/actions.js";
 import { api, hasSession, logIn, logOut, request } from "/api.js";
 import { openEditor } from "/editor.js";
+import { showLog } from "/logs.js";
 import { patchChildren } from "/patch.js";
 import { dismissTasks, resumeTasks } from "/tasks.js";
 
@@ -107,7 +108,9 @@ document.addEventListener("click", async (event) => {
   try {
     if (button.dataset.copy) return await copy(button);
     if (button.dataset.download) return await save(await api("GET", button.dataset.download), button.dataset.name);
-    if (button.dataset.action) await confirmAction(JSON.parse(button.dataset.action));
+    const action = JSON.parse(button.dataset.action ?? null);
+    if (action?.log) return showLog(action);
+    if (action) await confirmAction(action);
     else if (button.dataset.edit) await openEditor(JSON.parse(button.dataset.edit));
     else if (button.id === "logout") await logOut().finally(dismissTasks);
     else return;

@@ -46,12 +46,8 @@ export function movePreview({ plan, warnings }) {
   return [notice("warning", "Not live", texts(true)), notice("good", "What will happen", texts(false)), notice("warning", "Warnings", warnings)];
 }
 
-const log = (lines) => ({ message: lines.length ? "" : "There are no log lines.", text: lines.join("\n") });
-
-// For actions that only read: each turns the reply into a `message`, `nodes` to show, or `text` that can be copied.
+// For actions that only read: each turns the reply into a `message`, or `nodes` to show.
 export const DISPLAYS = {
-  failureLog: (service, { nodeid }) => log(service.nodes.find((node) => node.nodeid === nodeid)?.log ?? []),
-  unitLog: ({ lines }) => log(lines),
   checks({ findings }) {
     const lines = (...verdicts) =>
       findings
