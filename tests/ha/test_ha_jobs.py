@@ -132,3 +132,25 @@ def test_a_frequent_job_causes_few_writes(monkeypatch):
         host.look()
         reports.add(host.service.exposed.exposure)
     assert len(reports) == 180 / jobs.PUBLISH_S
+
+
+def test_a_run_that_a_former_owner_left_is_no_longer_running():
+    host = Host(JobRun(TIMER, JOB, time.time_ns() // 1000 - 2 * HOUR_US, "running"))
+    assert (host.look(), host.published) == ([], [("unknown", 0)])
+    host.run(0)
+    assert (host.look(), host.published) == ([], [("success", 0)])
+
+
+def test_a_run_goes_on_through_a_restart_of_the_runner():
+    host = Host()
+    host.begin()
+    host.reports = [Fitness("web", exposure=Exposure(jobs=(JobRun(TIMER, JOB, host.now_us - 1, "running"),)))]
+    for _ in range(2):
+        assert (host.look(), host.published) == ([], [("running", 0)])
+
+
+@pytest.mark.parametrize("results", [("signal", "unknown"), ("unknown", "signal")])
+def test_the_node_that_saw_a_run_end_is_believed(results):
+    began_us = time.time_ns() // 1000 - 2 * HOUR_US
+    host = Host(*(JobRun(TIMER, JOB, began_us, result) for result in results))
+    assert (host.look(), host.published) == (FAILED, [("signal", 0)])

@@ -151,7 +151,7 @@ class TimerStatus:
     last_run: float | None = None
     """When it began, in seconds since 1970; None if no node knows of a run."""
     result: str = ""
-    """One of "success", "running" and "skipped", or systemd's word for a failure, such as "exit-code" or "timeout"."""
+    """One of "success", "running", "skipped" and "unknown", or systemd's word for a failure, such as "exit-code"."""
     exit_status: int = 0
 
 
@@ -438,7 +438,8 @@ class View(Cluster):
         timers = [unit.name for unit in report.units if unit.name.endswith(".timer")] if report else []
         if not timers:
             return
-        runs = latest_runs(run for other in self.snapshot.reports_on(name) for run in other.exposure.jobs)
+        reports = self.snapshot.reports_on(name)
+        runs = latest_runs(run.left_behind() for other in reports for run in other.exposure.jobs)
         if report and self.held(name):
             # The owner has taken the others' runs into account, except those with an impossible time.
             runs |= latest_runs(report.exposure.jobs)

@@ -97,7 +97,7 @@ class Jobs(ServiceSource):
 
     async def examine(self, service: Watched) -> list[Condition]:
         jobs = dict(jobs_of(service.scope))
-        reported = (run for report in service.reports() for run in report.exposure.jobs)
+        reported = (run.left_behind() for report in service.reports() for run in report.exposure.jobs)
         # A former owner's run counts until there is a later one.
         known = (run for run in (*reported, *self._runs.values()) if jobs.get(run.trigger) == run.job)
         self._runs = latest_runs(run for run in known if run.has_happened(_now_us()))
