@@ -382,13 +382,13 @@ RULES: Final = {
         "correct its configuration, and run `{command}`; if no client is meant to connect there, "
         "run `totemctl service acknowledge {service} {warning:quoted}`",
         "totemctl service restart {service}",
-        manual="services.md#listening-on-the-floating-address",
+        manual="listening.md",
     ),
     "unknown.listeners": Rule(
         "cannot tell whether service {service} takes clients on {nodes}: {text}",
         "give it a --check that asks {what}, or try it from a client and run `{command}`",
         "totemctl service acknowledge {service} {warning:quoted}",
-        manual="services.md#listening-on-the-floating-address",
+        manual="listening.md#what-health-says",
         outcome=Outcome.UNKNOWN,
     ),
     "services.no_uplink": Rule(

@@ -10,6 +10,7 @@ IMAGE = "localhost/app"
 
 _IMPORT_IMAGE = """\
 cd "$(mktemp -d)"
+chmod 755 .
 mkdir bin www
 cp /bin/busybox bin
 chroot . /bin/busybox --install -s /bin
