@@ -154,3 +154,12 @@ def test_the_node_that_saw_a_run_end_is_believed(results):
     began_us = time.time_ns() // 1000 - 2 * HOUR_US
     host = Host(*(JobRun(TIMER, JOB, began_us, result) for result in results))
     assert (host.look(), host.published) == (FAILED, [("signal", 0)])
+
+
+def test_a_run_that_systemd_has_forgotten_during_a_stop_is_no_longer_running():
+    host = Host()
+    unloaded = dict(host.shown)
+    host.begin()
+    assert (host.look(), host.published) == ([], [("running", 0)])
+    host.shown = unloaded
+    assert (host.look(), host.published) == ([], [("unknown", 0)])

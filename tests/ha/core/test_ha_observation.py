@@ -16,6 +16,7 @@ from totemd.ha.admin.requests import successor
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
 from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S
+from totemd.ha.core.model.job_runs import JobRun
 from totemd.ha.core.model.observation import (
     CLEAR,
     PENDING,
@@ -31,10 +32,11 @@ from totemd.ha.core.model.observation import (
     unseen,
 )
 from totemd.ha.core.model.paths import NODES
-from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import View
 from totemd.ownership.states import State
+from totemd.presentation.service_timers import timer_rows
 from totemd.record import replace
 
 NO_ANSWER = maybe_present("no answer")
@@ -310,3 +312,18 @@ def test_a_restart_replaces_the_reason_of_an_earlier_move():
     cluster.nodes[2].state = State.FAILED
     assert cluster.run() == [2]
     assert status(cluster).reason == "it started again after a stop: details"
+
+
+def test_a_job_counts_as_running_only_while_its_node_owns_the_service():
+    cluster, owner = running()
+    owner.exposure = Exposure(jobs=(JobRun("a.timer", "a.service", 10**6, "running"),))
+    for node in cluster.nodes.values():
+        node.units = (ManagedUnit("a.timer"),)
+    cluster.run(5)
+    assert [timer.result for timer in status(cluster).timers] == ["running"]
+    cluster.change(allow=(2,), prefer=())
+    assert cluster.run(10) == [2]
+    assert [timer.result for timer in status(cluster).timers] == ["unknown"]
+    [(_, text)] = timer_rows(status(cluster))
+    assert "unknown" in text
+    assert "failed" not in text

@@ -125,6 +125,9 @@ class Jobs(ServiceSource):
         seen = run_of(trigger, job, found, triggered_us, state.job_failure)
         if seen and replaces(seen, last, _now_us(), is_up=state.is_up):
             self._runs[trigger] = seen
+        elif last and not seen:
+            # systemd forgets an inactive unit while the service is stopped, and with it the end of its run.
+            self._runs[trigger] = last.left_behind()
 
     def _publish(self, service: Watched, runs: tuple[JobRun, ...]) -> None:
         published = service.exposed.exposure.jobs
