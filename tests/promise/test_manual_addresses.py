@@ -3,7 +3,9 @@
 Older nodes send such addresses with their advice, and they stand in logs, units and scripts' output.
 """
 
+import json
 import re
+import runpy
 from pathlib import Path
 
 import pytest
@@ -66,3 +68,38 @@ def test_no_former_address_hides_one_that_exists():
         if (manual.DOCS / page).exists():
             assert anchor, former
             assert f'id="{anchor}"' not in manual.render_page(page.removesuffix(".md")), former
+
+
+def test_each_former_address_opens():
+    assert [former for former in manual.RENAMED if not opens(former)] == []
+
+
+@pytest.mark.parametrize(
+    ("former", "url"),
+    [
+        ("elections.md", "/manual?page=locks#leader-election"),
+        ("elections.md#permissions", "/manual?page=locks#permissions"),
+        ("elections.md#failover-time", "/manual?page=locks#how-long-a-failover-takes"),
+    ],
+)
+def test_a_former_address_leads_to_its_own_part_of_a_merged_page(former, url):
+    assert manual.manual_url(former) == url
+
+
+def test_a_bookmark_of_a_former_page_shows_the_merged_one():
+    _, context = trio.run(manual.manual, {"page": "elections"})
+    assert context["name"] == "locks"
+
+
+# Only the extra `dev` has MkDocs.
+@pytest.mark.slow
+@pytest.mark.gate
+def test_the_site_redirects_a_former_page_and_its_headings():
+    hooks = runpy.run_path(str(ROOT / "docs/site_hooks.py"))
+    html = hooks["redirect"]("elections.md", "locks.md")
+    addresses, page = re.search(r'location\.replace\((.*)\[location\.hash\] \?\? "(.*)" \+', html).groups()
+    assert json.loads(addresses) == {
+        "": "locks.html#leader-election",
+        "#failover-time": "locks.html#how-long-a-failover-takes",
+    }
+    assert page == "locks.html"
