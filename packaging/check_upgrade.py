@@ -133,12 +133,13 @@ def _daemon_unit() -> str:
     return "corosync" if search.returncode == 0 else "totemd"
 
 
-def _programs_of(unit: str, path: str, ask: Callable[[str], list[Program]]) -> list[Program]:
+def _programs_of(unit: str, path: str, ask: Callable[[str], list[Program]], *, is_repair: bool) -> list[Program]:
     try:
         return ask(path)
     except (OSError, struct.error, LookupError, TypeError, ValueError) as error:
         has_no_listener = isinstance(error, (FileNotFoundError, ConnectionRefusedError))
-        if has_no_listener and not _is_running(unit):
+        # A unit whose program is missing restarts for ever. Putting the same release back makes nothing worse.
+        if has_no_listener and (is_repair or not _is_running(unit)):
             return []
         raise Refusal(
             f"{unit} is running, but does not answer at {path}, so the cluster's versions are unknown.\n"
@@ -192,8 +193,10 @@ def _explain(obstacles: list[Program], new: str, previous: str) -> str:
 
 def check(new: str, previous: str, installed: str = "") -> str:
     """Raise Refusal, or return a notice, which may be empty."""
-    running = _programs_of(_daemon_unit(), os.environ.get("TOTEMD_SOCKET") or DAEMON_SOCKET, ask_daemon)
-    running += _programs_of("totemd-witness", WITNESS_SOCKET, ask_witness)
+    is_repair = _release(installed) == _release(new)
+    daemon_socket = os.environ.get("TOTEMD_SOCKET") or DAEMON_SOCKET
+    running = _programs_of(_daemon_unit(), daemon_socket, ask_daemon, is_repair=is_repair)
+    running += _programs_of("totemd-witness", WITNESS_SOCKET, ask_witness, is_repair=is_repair)
     obstacles = [program for program in running if _is_skipped(program.version, new, previous)]
     # A fix within this host's release makes nothing worse.
     changes_release = any(program.is_asked and _release(program.version) != _release(new) for program in running)

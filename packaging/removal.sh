@@ -1,5 +1,6 @@
 # Removal, purge and reinstallation, for the packages and for `make install`. `make deb` copies this file into the
 # packages' scripts. Nothing here may need Python: a new Python is the usual reason why apt removes totemd.
+# Any file of totemd may be missing, and any of its directories may be a link, a mount point or read-only.
 #
 # A host without totemd is still a node, and the others run its services. So only a purge ends its guards and firewall.
 
@@ -10,7 +11,10 @@ runner_files=/run/totemd-services
 firewall_state=/var/lib/totemd-firewall
 # These load and repair the last table without totemd.
 firewall_units="totemd-firewall-boot.service totemd-firewall.timer totemd-firewall.service"
+firewall_link=$unit_settings/sysinit.target.wants/totemd-firewall-boot.service
 stopped_by_removal=/var/lib/totemd.stopped
+newline='
+'
 
 booted() {
     [ -d /run/systemd/system ]
@@ -44,6 +48,13 @@ stop() {
 
 replaces_corosync() {
     grep -qs "totemctl replace-corosync" "$unit_settings/corosync.service"
+}
+
+# This asks dpkg, because the package's files may be missing.
+has_package() {
+    case $(dpkg-query --show --showformat='${db:Status-Status}' totemd 2>/dev/null) in
+    "" | not-installed | config-files) false ;;
+    esac
 }
 
 has_firewall() {
@@ -134,6 +145,20 @@ restore_corosync() {
     echo "  totemctl replace-corosync && systemctl enable --now corosync"
 }
 
+# Do what `totemd-files guard --undo` does, which needs Python. Another file system at that place stays mounted.
+release_mount_point() {
+    ! runs totemd-files-mount || return 0
+    # The shared files may lie on top of the guard.
+    for _ in files guard; do
+        case $(findmnt --noheadings --output SOURCE --mountpoint /etc/totemd/shared 2>/dev/null | tail -n 1) in
+        totemd-files | totemd-guard) umount --lazy /etc/totemd/shared || true ;;
+        "") ;;
+        *) return 0 ;;
+        esac
+    done
+    chattr -i /etc/totemd/shared 2>/dev/null || true
+}
+
 stop_node() {
     for unit in totemd totemd-files totemd-witness totemd-web totemd-alerts totemd-metrics.timer; do
         # A removal must work on a full disk.
@@ -157,10 +182,7 @@ stop_node() {
     stop_runner
     stop totemd-web.path
     stop totemd-firewall.path
-    if ! totemd-files guard --undo 2>/dev/null && ! runs totemd-files-mount; then
-        umount --lazy /etc/totemd/shared 2>/dev/null || true
-        chattr -i /etc/totemd/shared 2>/dev/null || true
-    fi
+    totemd-files guard --undo 2>/dev/null || release_mount_point
 }
 
 # Print the enabled units that a removal has stopped, and forget them.
@@ -182,22 +204,32 @@ refresh_firewall() {
     fi
 }
 
-# copy_firewall_units FROM TO
-copy_firewall_units() {
-    has_firewall || return 0
-    mkdir -p "$2"
+# save_firewall_units DIRECTORY
+save_firewall_units() {
     for unit in $firewall_units; do
-        [ -e "$1/$unit" ] || continue
+        rm -f "$1/$unit.kept"
+        has_firewall && [ -e "$1/$unit" ] || continue
         # A link needs no free space.
-        ln -f "$1/$unit" "$2/$unit" 2>/dev/null || cp --remove-destination "$1/$unit" "$2/$unit"
-        sync "$2/$unit" "$2"
+        ln "$1/$unit" "$1/$unit.kept" 2>/dev/null || cp "$1/$unit" "$1/$unit.kept"
+        sync "$1/$unit.kept" "$1"
+    done
+}
+
+# restore_firewall_units DIRECTORY
+restore_firewall_units() {
+    for unit in $firewall_units; do
+        [ -e "$1/$unit.kept" ] || continue
+        # After an aborted removal, both names belong to one file, which mv refuses.
+        [ -e "$1/$unit" ] || mv "$1/$unit.kept" "$1/$unit"
+        rm -f "$1/$unit.kept"
+        sync "$1"
     done
 }
 
 # delete_firewall_units DIRECTORY
 delete_firewall_units() {
     for unit in $firewall_units; do
-        rm -f "$1/$unit"
+        rm -f "$1/$unit" "$1/$unit.kept"
     done
 }
 
@@ -223,13 +255,17 @@ disable_command() {
     [ -z "$enabled" ] || printf 'systemctl disable%s\n' "$enabled"
 }
 
-# explain_removal BUILD_COMMAND PURGE_COMMAND
+# explain_removal BUILD_COMMAND PURGE_COMMAND UNIT_DIRECTORY
 explain_removal() {
     guarded=$(guarded_units | paste -sd ' ')
     [ -n "$guarded" ] || has_firewall || return 0
     echo "totemd: removing totemd does not take this host out of its cluster. Until a purge, also after a reboot:"
     [ -z "$guarded" ] || printf '  these units cannot start here, because another node may run them: %s\n' "$guarded"
-    ! has_firewall || echo "  the cluster's last firewall stays in force"
+    if has_firewall && [ -s "$3/totemd-firewall-boot.service" ]; then
+        echo "  the cluster's last firewall stays in force"
+    elif has_firewall; then
+        echo "The cluster's firewall will not be loaded at the next boot, because its unit is missing from $3."
+    fi
     for record in "$runner_files"/*.resources; do
         [ -e "$record" ] || continue
         echo "Service $(basename "$record" .resources) may still run here: it is in maintenance, or did not stop."
@@ -299,17 +335,80 @@ release_supervisors() {
     [ -z "$notice" ] || echo "$notice"
 }
 
+# is_mount_point PATH: unlike a comparison of devices, this finds bind mounts, and does not wait for a hung mount.
+is_mount_point() {
+    case $mount_points in
+    *"$newline$1$newline"*) ;;
+    *) false ;;
+    esac
+}
+
+has_mount_below() {
+    case $mount_points in
+    *"$newline$1/"*) ;;
+    *) false ;;
+    esac
+}
+
+# Any other directory that the administrator has chosen, such as /srv or /usr/local, may also hold other data.
+is_named_after_totemd() {
+    case $(basename -- "$1") in
+    *totemd*) ;;
+    *) false ;;
+    esac
+}
+
+# empty_directory PATH NAME: PATH has no links in it, and NAME is the directory as the administrator knows it.
+empty_directory() (
+    for entry in "$1"/* "$1"/.[!.]* "$1"/..?*; do
+        name=$2/${entry##*/}
+        if is_mount_point "$entry"; then
+            printf 'totemd: keeping %s: another file system is mounted there\n' "$name"
+        elif has_mount_below "$entry"; then
+            empty_directory "$entry" "$name"
+        elif [ "$entry" = "$1/lost+found" ] && is_mount_point "$1"; then
+            continue
+        elif [ -e "$entry" ] || [ -h "$entry" ]; then
+            errors=$(rm -rf --one-file-system -- "$entry" 2>&1) ||
+                printf 'totemd: could not delete %s: %s\n' "$name" "${errors%%"$newline"*}"
+        fi
+    done
+)
+
+# delete_directories PATH...: never fails, and says what it keeps. A mount point and a link's target are only emptied.
+delete_directories() (
+    # The kernel writes a space as \040, which is \0040 for printf. The dot keeps the last newline.
+    mount_points=$(printf '\n%b\n.' "$(cut -d ' ' -f 5 /proc/self/mountinfo 2>/dev/null | sed 's/\\/\\0/g')")
+    for directory in "$@"; do
+        directory=${directory%/}
+        target=$(readlink --canonicalize-missing -- "$directory") || target=$directory
+        if [ ! -e "$directory" ] && [ ! -h "$directory" ]; then
+            continue
+        elif [ ! -r /proc/self/mountinfo ]; then
+            echo "totemd: keeping $directory: /proc is not mounted, so other file systems below it would go unnoticed"
+        elif [ -h "$directory" ] && [ ! -d "$target" ]; then
+            echo "totemd: keeping the link $directory: there is no directory $target. Is its disk mounted?"
+        elif [ -h "$directory" ] && ! is_named_after_totemd "$target"; then
+            echo "totemd: keeping $target, to which $directory links: delete it if nothing else is stored there"
+        elif [ ! -d "$directory" ]; then
+            rm -f -- "$directory" || true
+        else
+            empty_directory "$target" "$directory"
+            rmdir -- "$directory" 2>/dev/null || true
+        fi
+    done
+)
+
 release_firewall() {
     for unit in $firewall_units; do
         ! runs "$unit" || systemctl stop "$unit"
     done
     # In a chroot, the table would be the host's.
-    if [ -d "$firewall_state" ] && booted && nft delete table inet totemd 2>/dev/null; then
+    if { [ -d "$firewall_state" ] || [ -h "$firewall_link" ]; } && booted && nft delete table inet totemd 2>/dev/null; then
         echo "totemd: the cluster's firewall no longer protects this host."
     fi
-    rm -f "$unit_settings/sysinit.target.wants/totemd-firewall-boot.service"
-    rm -f /run/systemd/system/nftables.service.d/zz-totemd.conf
-    rm -rf "$firewall_state" "$firewall_state.left" /run/totemd-firewall
+    rm -f "$firewall_link" /run/systemd/system/nftables.service.d/zz-totemd.conf "$firewall_state.left"
+    delete_directories "$firewall_state" /run/totemd-firewall
 }
 
 # Keeps /etc/corosync, which corosync also uses.
@@ -317,10 +416,11 @@ purge_node() {
     release_guards
     release_supervisors
     release_firewall
-    rm -rf /var/lib/totemd /var/lib/totemd-files /var/lib/totemd-web /var/lib/totemd-alerts /var/log/totemd
-    rm -rf /var/cache/totemd-web /var/lib/totemd-witness /var/lib/totemd-services "$stopped_by_removal"
+    delete_directories /var/lib/totemd /var/lib/totemd-files /var/lib/totemd-web /var/lib/totemd-alerts /var/log/totemd
+    delete_directories /var/cache/totemd-web /var/lib/totemd-witness /var/lib/totemd-services
+    rm -f "$stopped_by_removal"
     # A removal keeps the socket directories, so that containers reach a totemd that is installed again.
-    rm -rf /run/totemd /run/totemd-files
+    delete_directories /run/totemd /run/totemd-files
     for unit in totemd totemd-files totemd-files-mount totemd-web totemd-alerts totemd-witness; do
         rm -f "$unit_settings"/*.wants/"$unit.service"
     done
@@ -334,7 +434,7 @@ purge_node() {
         # The totemd user is kept, as is usual for system users, but no longer owns any files.
         chown --recursive --from=totemd root /etc/corosync || true
         chown --recursive --from=:totemd :root /etc/corosync || true
-        chmod g-w /etc/corosync
+        chmod g-w /etc/corosync || true
         echo "totemd: keeping /etc/corosync: corosync also uses the configuration and key"
     fi
 }

@@ -89,6 +89,8 @@ def test_a_program_that_runs_without_answering_is_an_obstacle(install, succeedin
     assert install(**sockets) == (0, ""), "a socket that a crash has left"
     succeeding.add(f"systemctl is-active {unit}.service")
     assert install(**sockets) == (1, text)
+    assert install(**sockets, installed=f"{PREVIOUS}.0") == (1, text)
+    assert install(**sockets, installed=__version__) == (0, ""), "a repair, while the unit restarts for ever"
     succeeding.add("systemd-detect-virt --chroot")
     assert install(**sockets) == (0, "")
 

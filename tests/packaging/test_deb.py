@@ -6,13 +6,27 @@ import shutil
 import subprocess
 import time
 import tomllib
-from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from functools import cache, partial
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 
 import pytest
+from debs import (
+    APT_INSTALL,
+    INSTALL,
+    ROOT,
+    WRITER,
+    add_service_and_firewall,
+    boot,
+    boot_for_removal,
+    build,
+    has_table,
+    heed_packages,
+    make_install,
+    put,
+    ran,
+)
 
 from totemd import __version__
 from totemd.releases import PREVIOUS
@@ -20,36 +34,18 @@ from totemd_lab.booted import BootedCluster, BootedNode
 from totemd_lab.booted.image import Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
 from totemd_lab.constraints import assert_locked, locked
-from totemd_lab.judges import clients
 from totemd_lab.judges.holders import Holders, copies
 from totemd_lab.judges.outages import Observer
 from totemd_lab.judges.probes import INTERVAL_S, IPV4
 from totemd_lab.judges.writes import lost_writes, read_reports
-from totemd_lab.released import FIFTH_RELEASE, FOURTH_RELEASE, PREVIOUS_RELEASE, NoHistoryError, extract_source
-from totemd_lab.requirements import refuse, require
+from totemd_lab.released import FIFTH_RELEASE, FOURTH_RELEASE, PREVIOUS_RELEASE
 from totemd_lab.stack import proxmox
 from totemd_lab.waiting import wait_until
 
-ROOT = Path(__file__).parents[2]
-BUILD = ROOT / "packaging/deb/build"
 UNITS = ("totemd.service", "totemd-files.service", "totemd-quorum.service", "totemd-quorum.target")
 SERVICES = ("totemd.service", "totemd-files.service")
 NAMES = ("hake", "ling", "tope")
-INSTALL = ("dpkg", "--install")
 PATIENCE_S = 30.0
-BUILD_S = 400
-"""Build timeout. A build takes one minute, or several on a busy host."""
-PYTHON_WITHOUT_PIP = """\
-#!/bin/sh
-case $1 in
--m)
-    mkdir -p "$3/bin" && cd "$3/bin" && ln -sf /lab/bin/totem* . && ln -sf "$0" pip && ln -sf /bin/true python
-    touch ../pyvenv.cfg ;;
-wheel) mkdir "$6" && touch "$6/totemd.whl" ;;
--I*) exec /usr/bin/python3 "$@" ;;
-esac
-"""
-"""A fake python and pip whose `-m venv DIRECTORY` installs the lab's totemd. test_new_machines.py covers pip."""
 AS_NOBODY = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "env", "-i", "--chdir=/tmp")
 MODULES = """
 import pkgutil, sys
@@ -80,14 +76,6 @@ async def main():
 asyncio.run(main())
 trio.run(main)
 """
-WRITER = f"""\
-[Service]
-{clients.ENVIRONMENT.replace("/lab/source/src", "/lab/out/released")}
-ExecStart={clients.COMMAND} write
-StandardOutput=append:/lab/out/write
-StandardError=journal
-"""
-"""A program that keeps using the released client."""
 LEDGER = """\
 [Service]
 ExecStart=sh -ec 'while sleep 0.2; do read id </proc/sys/kernel/random/uuid; echo $$id >>/srv/ids; echo $$id; done'
@@ -124,7 +112,6 @@ ExecStart=sleep infinity
 RequiredBy=corosync.service
 """
 """A unit with sbd's dependencies."""
-APT_INSTALL = ("apt-get", "install", "--yes")
 ONLY_TOTEMD_NEEDS_PYTHON = """
 sed -i -E '/^Package: totemd/,/^$/!{/^(Pre-Depends|Depends|Recommends|Breaks):.*python3/d}' /var/lib/dpkg/status
 rm -f /var/lib/dpkg/info/python3.*rm /var/lib/apt/lists/*_Packages*
@@ -151,78 +138,9 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(autouse=True, scope="module")
-def _needs(request: pytest.FixtureRequest) -> None:
-    require(request.node)
-
-
-def ran(*argv: str | Path) -> str:
-    done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, check=False, timeout=BUILD_S)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
-def build(**environment: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "PIP_RETRIES": "1", **environment}
-    return subprocess.run([BUILD], env=environment, capture_output=True, text=True, check=False, timeout=BUILD_S)
-
-
-@pytest.fixture(scope="module")
-def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Return the packages by name, plus "newer": totemd with a higher version number."""
-    output = tmp_path_factory.mktemp("deb")
-    done = build(OUTPUT=str(output), COMPILE="0")
-    if done.returncode and re.search("Failed to establish a new connection|python3-venv", done.stderr):
-        refuse(f"make deb cannot do its work here: {done.stderr}")
-    assert done.returncode == 0, done.stdout + done.stderr
-    found = {file.name.partition("_")[0]: file for file in output.iterdir()}
-    tree = output / "tree"
-    ran("dpkg-deb", "--raw-extract", found["totemd"], tree)
-    control = tree / "DEBIAN/control"
-    control.write_text(re.sub("^Version: .*", "Version: 9999", control.read_text(), flags=re.MULTILINE))
-    found["newer"] = output / "newer.deb"
-    ran("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, found["newer"])
-    return found
-
-
-@pytest.fixture
-def room() -> Iterator[BootedCluster]:
-    with BootedCluster() as room:
-        yield room
-
-
-def boot(
-    room: BootedCluster, number: int, count: int, units: dict[str, str] | None = None, name: str = ""
-) -> BootedNode:
-    """Boot a Debian host without totemd, on which packages can install and start systemd units."""
-    machine = room.boot(number, count, units or {}, (), name=name)
-    removed = "/usr/local/sbin/totem* /usr/local/lib/systemd /etc/tmpfiles.d"
-    machine.must("sh", "-c", f"mv /lab/bin/totem* /opt; rm -rf {removed}; ! command -v totemd totemctl")
-    heed_packages(machine)
-    return machine
-
-
-def heed_packages(machine: BootedNode) -> None:
-    machine.must("mount", "--bind", "/lab/units", "/usr/lib/systemd/system")
-    # policy-rc.d prevents packages from starting and stopping services.
-    machine.must("rm", "-f", "/usr/sbin/policy-rc.d")
-
-
-def put(machine: BootedNode, package: Path) -> str:
-    """Copy the package to the host and return its path there."""
-    (machine.out / package.name).write_bytes(package.read_bytes())
-    return f"/lab/out/{package.name}"
-
-
 def hide_the_package(machine: BootedNode) -> None:
     """Let `make install` work on a host that has the package."""
     machine.must("sh", "-c", "mv /opt/totem* /lab/bin && mount --bind /bin/false /usr/bin/dpkg-query")
-
-
-def make_install(machine: BootedNode) -> str:
-    (machine.out / "python").write_text(PYTHON_WITHOUT_PIP)
-    (machine.out / "python").chmod(0o755)
-    return machine.must("env", "PYTHON=/lab/out/python", "/lab/source/packaging/install")
 
 
 def members(machine: BootedNode) -> list[str]:
@@ -575,44 +493,6 @@ def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
     assert done.returncode == 1
     assert "make deb: pip failed" in done.stderr
     assert list(tmp_path.iterdir()) == []
-
-
-@pytest.fixture(scope="module")
-def build_release(tmp_path_factory):
-    @cache
-    def build_release(commit):
-        """Return the source of a release, with its package in build/."""
-        try:
-            source = extract_source(commit, tmp_path_factory.mktemp("released"))
-        except NoHistoryError as error:
-            refuse(str(error))
-        # The archive has no file modes.
-        ran("chmod", "-R", "a+rx", source / "packaging")
-        ran("env", "COMPILE=0", source / "packaging/deb/build")
-        return source
-
-    return build_release
-
-
-def boot_for_removal(room):
-    units = {name: Path("/lib/systemd/system", name).read_text() for name in ("nftables.service", "network-pre.target")}
-    machine = room.boot(1, 0, units, name="hake")
-    machine.add_fuse()
-    app = "[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=multi-user.target\n"
-    machine.write("/etc/systemd/system/app.service", app)
-    return machine
-
-
-def add_service_and_firewall(room):
-    room.create_cluster(["hake"], failure_timeout_s=5)
-    room.shell("hake", "totemctl files wait && totemctl service add app --unit app.service")
-    room.shell("hake", "systemctl enable app nftables")
-    room.shell("hake", "totemctl firewall set /lab/source/examples/firewall/web.nft")
-    room.shell("hake", "totemctl firewall enable --timeout 60")
-
-
-def has_table(machine):
-    return "policy drop" in machine.run("nft", "list", "table", "inet", "totemd")[1]
 
 
 def reboot(machine):

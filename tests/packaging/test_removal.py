@@ -1,4 +1,4 @@
-"""The shell code that keeps or releases guards and the firewall without Python. test_deb.py runs it on booted hosts."""
+"""The shell code that keeps or releases guards and the firewall without Python. Other files here boot hosts for it."""
 
 import re
 import shutil
@@ -83,6 +83,16 @@ def test_only_enabled_units_that_ran_are_resumed_and_only_once(call_booted, tmp_
     assert call_booted("take_stopped_units") == ""
 
 
+def write_hook(directory, library):
+    """Copy apt's hook, with this text as removal.sh, and with the claims in the working directory."""
+    hook = directory / "deb/apt/check"
+    text = (LIBRARY.parent / "deb/apt/check").read_text().replace(str(host_files.CLAIMS), "claims")
+    hook.parent.mkdir(parents=True)
+    host_files.update(hook, text, executable=True)
+    (directory / LIBRARY.name).write_text(library)
+    return hook
+
+
 @pytest.mark.parametrize(
     ("plan", "is_checked"),
     [
@@ -97,8 +107,7 @@ def test_only_enabled_units_that_ran_are_resumed_and_only_once(call_booted, tmp_
     ],
 )
 def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_checked):
-    hook = shutil.copy(LIBRARY.with_name("deb") / "apt/check", tmp_path)
-    (tmp_path / LIBRARY.name).write_text("check_daemon_unused() { false; }\nreplaces_corosync() { true; }\n")
+    hook = write_hook(tmp_path, "check_daemon_unused() { false; }\nreplaces_corosync() { true; }\n")
     text = f"VERSION 2\nAPT::Architecture=amd64\n\n{plan}\nvim 1 < 2 **CONFIGURE**\n"
     assert subprocess.run([hook], input=text, text=True, check=False).returncode == is_checked
 
@@ -116,9 +125,7 @@ def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_
 )
 def test_apt_refuses_a_release_that_ignores_named_payloads(tmp_path, version, payloads, has_claims, is_refused):
     """With `payloads` None, the store does not answer."""
-    hook = tmp_path / "check"
-    hook.write_text((LIBRARY.with_name("deb") / "apt/check").read_text().replace(str(host_files.CLAIMS), "claims"))
-    shutil.copy(LIBRARY, tmp_path)
+    hook = write_hook(tmp_path, LIBRARY.read_text() + "booted() { false; }\n")
     if has_claims:
         host_files.update(tmp_path / "claims/shop.service", "docker\tshop\n")
     if payloads is not None:
@@ -132,7 +139,7 @@ def test_apt_refuses_a_release_that_ignores_named_payloads(tmp_path, version, pa
 
 
 def test_apt_obeys_the_hook_but_works_without_it(tmp_path):
-    settings = (LIBRARY.with_name("deb") / "apt/apt.conf").read_text().replace("/usr/lib/totemd/apt", str(tmp_path))
+    settings = (LIBRARY.with_name("deb") / "apt/apt.conf").read_text().replace("/usr/share/totemd/apt", str(tmp_path))
     command = re.search('Pre-Install-Pkgs { "(.*)"', settings)[1]
     shell(tmp_path, command)
     (tmp_path / "check").symlink_to("/bin/false")
@@ -167,7 +174,7 @@ def test_the_library_has_the_paths_that_python_writes():
 
 
 def test_a_removal_says_what_stays(call, tmp_path):
-    said = call("explain_removal build purge")
+    said = call("explain_removal build purge .")
     assert set(SERVICES) <= set(said.split())
     assert "firewall" not in said
     assert "may still run" not in said
@@ -176,10 +183,12 @@ def test_a_removal_says_what_stays(call, tmp_path):
     assert purge == "purge"
 
     call("release_guards")
-    assert call("explain_removal build purge") == ""
+    assert call("explain_removal build purge .") == ""
     (tmp_path / node.SCRIPT.name).touch()
+    assert "will not be loaded" in call("explain_removal build purge .")
+    (tmp_path / node.BOOT_UNIT).write_text("[Unit]")
     (tmp_path / host_files.ServiceFiles("db").resources.name).touch()
-    said = call("explain_removal build purge")
+    said = call("explain_removal build purge .")
     assert "last firewall stays" in said
     assert "Service db may still run here" in said
 

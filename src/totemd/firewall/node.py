@@ -239,7 +239,12 @@ def _disarm() -> None:
     if nftables_unit.DROP_IN.exists():
         nftables_unit.DROP_IN.unlink()
         _output("systemctl", "daemon-reload")
-    shutil.rmtree(STATE, ignore_errors=True)
+    # Only the files are ours: STATE may be a mount point, or have one below it.
+    for path in STATE.glob("*"):
+        with suppress(OSError):
+            path.unlink()
+    with suppress(OSError):
+        STATE.rmdir()
     UNLOADED.unlink(missing_ok=True)
 
 

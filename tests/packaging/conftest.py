@@ -1,0 +1,54 @@
+"""The packages of the work tree and of the releases, each built once."""
+
+import re
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+from debs import build, ran
+
+from totemd_lab.booted import BootedCluster
+from totemd_lab.released import NoHistoryError, extract_source
+from totemd_lab.requirements import refuse
+
+
+@pytest.fixture(scope="session")
+def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    """Return the packages by name, plus "newer": totemd with a higher version number."""
+    output = tmp_path_factory.mktemp("deb")
+    done = build(OUTPUT=str(output), COMPILE="0")
+    if done.returncode and re.search("Failed to establish a new connection|python3-venv", done.stderr):
+        refuse(f"make deb cannot do its work here: {done.stderr}")
+    assert done.returncode == 0, done.stdout + done.stderr
+    found = {file.name.partition("_")[0]: file for file in output.iterdir()}
+    tree = output / "tree"
+    ran("dpkg-deb", "--raw-extract", found["totemd"], tree)
+    control = tree / "DEBIAN/control"
+    control.write_text(re.sub("^Version: .*", "Version: 9999", control.read_text(), flags=re.MULTILINE))
+    found["newer"] = output / "newer.deb"
+    ran("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, found["newer"])
+    return found
+
+
+@pytest.fixture
+def room() -> Iterator[BootedCluster]:
+    with BootedCluster() as room:
+        yield room
+
+
+@pytest.fixture(scope="session")
+def build_release(tmp_path_factory):
+    @cache
+    def build_release(commit):
+        """Return the source of a release, with its package in build/."""
+        try:
+            source = extract_source(commit, tmp_path_factory.mktemp("released"))
+        except NoHistoryError as error:
+            refuse(str(error))
+        # The archive has no file modes.
+        ran("chmod", "-R", "a+rx", source / "packaging")
+        ran("env", "COMPILE=0", source / "packaging/deb/build")
+        return source
+
+    return build_release
