@@ -11,6 +11,7 @@ from math import inf
 from totemd_lab.booted.node import BootedNode
 
 _DROP_IN = '[Service]\nEnvironment=PYTHONUSERBASE=/opt/pipe "OPTIONS=--watchdog-device /lab/out/watchdog-pipe"\n'
+_DRIVER_FILE = f"/opt/pipe/lib/python3.{sys.version_info.minor}/site-packages/usercustomize.py"
 # Answers WDIOC_GETSUPPORT with magic close, and sends the seconds of WDIOC_SETTIMEOUT as a byte above 128.
 _DRIVER = """\
 import fcntl, os, struct
@@ -38,12 +39,16 @@ class Watchdog:
         os.mkfifo(node.out / "watchdog-pipe")
         self._pipe = os.open(node.out / "watchdog-pipe", os.O_RDWR)
         stack.callback(os.close, self._pipe)
-        node.write(f"/opt/pipe/lib/python3.{sys.version_info.minor}/site-packages/usercustomize.py", _DRIVER)
+        node.write(_DRIVER_FILE, _DRIVER)
         node.write("/etc/systemd/system/totemd-services.service.d/watchdog.conf", _DROP_IN)
         thread = threading.Thread(target=self._count_down)
         thread.start()
         stack.callback(thread.join)
         stack.callback(self._over.set)
+
+    def serve_package(self) -> None:
+        """Give the driver to the package's commands too, which ignore the environment."""
+        self._node.must("sh", "-ec", f"cp {_DRIVER_FILE} /etc/$(py3versions -d)/sitecustomize.py")
 
     def _count_down(self) -> None:
         timeout_s, deadline, boot = 60, inf, 0

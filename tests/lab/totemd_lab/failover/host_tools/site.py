@@ -1,7 +1,6 @@
 """Three Debian servers that have totemd from its package, and either watchdogs or switched outlets."""
 
 import json
-import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -14,9 +13,6 @@ from totemd_lab.booted.outlet import Outlet
 from totemd_lab.booted.watchdog import Watchdog
 from totemd_lab.failover.debian import DebianServers
 from totemd_lab.failover.host_tools.disk import PREPARE
-
-# The package's commands ignore the environment, through which the stand-in watchdog's driver is usually found.
-_LOAD_DRIVER = "cp /opt/pipe/lib/python3.{}/site-packages/usercustomize.py /etc/$(py3versions -d)/sitecustomize.py"
 
 
 class Fencing(StrEnum):
@@ -45,7 +41,7 @@ class Site(DebianServers):
         for host in self.nodes:
             if self.fencing is Fencing.WATCHDOG:
                 self._watchdogs[host.name] = Watchdog(self._opened, host, cuts_power=True)
-                self.shell(host.name, _LOAD_DRIVER.format(sys.version_info.minor))
+                self._watchdogs[host.name].serve_package()
         self.create_cluster(NAMES, failure_timeout_s=3)
 
     def _add_outlets(self) -> None:
