@@ -1147,7 +1147,7 @@ MOVED_NAMES = {
         "presentation.terminal.command": "EXIT_NOT_QUORATE",
         "_retired": "time_up_to",
     },
-    "presentation.terminal.secret_words": {"admin.secrets": "without_secrets"},
+    "presentation.terminal.secret_words": {"redaction": "without_secrets"},
     "sim.checkers.configurations": {"_retired": "REGULAR"},
     "sim.checkers.majority": {"sim.history": "LATE_SHARE_MAX"},
     "sim.incarnation": {"node.held_effects": "PENDING_EFFECTS_MAX"},

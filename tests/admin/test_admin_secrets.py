@@ -6,9 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.admin.secrets import with_secrets, without_secrets
+from totemd.admin.secrets import with_secrets
 from totemd.config.directives import SCHEMA
 from totemd.errors import ConfigError
+from totemd.redaction import without_secrets
 
 NAMES = st.builds(
     lambda prefix, word, case: case(prefix + word),

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd.admin.secrets import without_secrets
+from totemd.redaction import without_secrets
 from worlds.joining_world import World
 
 pytestmark = pytest.mark.realtime

@@ -77,6 +77,10 @@ def assessment(faults, resources, payloads=()):
     )
 
 
+LEAKED = ("app[7]: password=hunter2", "app[7]: " + "Hunter2+" * 8, "app[7]: hunter2=", "-----END PRIVATE KEY-----")
+"""What a unit with the fault "leaks" logs last: a password, and the end of a private key."""
+
+
 class FakeWorkload:
     """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica, blind.
 
@@ -113,7 +117,8 @@ class FakeWorkload:
             self._copy_memory()
         elif self.wanted and "crashes" in self.faults:
             if self.state is not State.FAILED:
-                self.publish_log([f"journal line {number} \x1b[2J" for number in range(50)])
+                lines = [f"journal line {number} \x1b[2J" for number in range(50)]
+                self.publish_log([*lines, *(LEAKED if "leaks" in self.faults else ())])
             self.state = State.FAILED
         elif self.wanted and "slow" not in self.faults:
             self.state = State.PAUSED if "paused" in self.faults else State.RUNNING

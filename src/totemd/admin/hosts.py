@@ -2,7 +2,7 @@
 
 from typing import Annotated, Final
 
-from totemd.admin.configuration.versions import visible
+from totemd.admin.configuration.versions import sees_secrets
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, NodeName, operation
 from totemd.admin.session import Session, find_node
@@ -18,6 +18,7 @@ from totemd.ha.logs import bounded
 from totemd.ids import NodeId
 from totemd.limits import UNIT_LOG_LINES, UNIT_LOG_LINES_MAX
 from totemd.record import record
+from totemd.redaction import masked_log
 from totemd.services.questions.topics import Failure
 
 WAIT_S: Final = 3.0
@@ -109,4 +110,5 @@ def read_unit_log(
         raise CommandError(f"the answer of {label} is invalid ({error}): {there}", "failed") from None
     if answer.refusal:
         raise CommandError(printable(answer.refusal), "not_exist")
-    return UnitLog(found.nodeid, unit, bounded([visible(session, line) for line in answer.lines], lines))
+    shown = answer.lines if sees_secrets(session) else masked_log(answer.lines)
+    return UnitLog(found.nodeid, unit, bounded(shown, lines))

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from totemd.admin.errors import CommandError
 from totemd.admin.monitoring.report import Report
-from totemd.admin.secrets import without_secrets
 from totemd.diagnosis.finding import Finding
 from totemd.presentation.findings import explanations
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command_line import version_line
+from totemd.redaction import without_secrets
 
 
 def report_name(nodeid: int) -> str:

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 import trio
 
 from totemd.admin.configuration.text import read_text
-from totemd.admin.secrets import without_secrets
 from totemd.client.config_records import ConfigurationVersion, HistoryEntry
 from totemd.client.errors import Refused
 from totemd.client.records import Status
@@ -16,6 +15,7 @@ from totemd.presentation import render
 from totemd.presentation.status import change_lines
 from totemd.presentation.terminal.command import CommandError
 from totemd.record import replace
+from totemd.redaction import without_secrets
 from totemd.web.callers import ANONYMOUS, Caller
 from totemd.web.source import Source
 from totemd.web.view import Query, ViewResult, message_page, number

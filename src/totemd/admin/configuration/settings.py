@@ -7,7 +7,7 @@ from totemd.admin.configuration.proposals import Change, Comment, RollbackAfter,
 from totemd.admin.configuration.versions import RISK, visible
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, operation
-from totemd.admin.secrets import with_secrets, without_secrets
+from totemd.admin.secrets import with_secrets
 from totemd.admin.session import Session
 from totemd.config.directives import SCHEMA
 from totemd.config.parser import PATH_SIZE_MAX
@@ -21,6 +21,7 @@ from totemd.managed.editing.settings import (
     without_setting,
 )
 from totemd.record import record
+from totemd.redaction import without_secrets
 
 ATTEMPTS_MAX: Final = 100
 """The maximum number of times that a change is proposed. Each retry means that another change was committed."""

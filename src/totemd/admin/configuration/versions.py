@@ -6,7 +6,7 @@ from totemd.admin.configuration import proposals
 from totemd.admin.configuration.proposals import Change, Comment, RollbackAfter, as_invalid
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, operation
-from totemd.admin.secrets import with_secrets, without_secrets
+from totemd.admin.secrets import with_secrets
 from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry, decode_outcome
@@ -18,6 +18,7 @@ from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, TEXT_MAX_BYTES, VERS
 from totemd.managed.key_renewal import KEY_RENEWAL
 from totemd.managed.text import difference, digest
 from totemd.record import record, replace
+from totemd.redaction import without_secrets
 
 Text: TypeAlias = Annotated[str, Field("The whole corosync.conf", 1, TEXT_MAX_BYTES)]
 Version: TypeAlias = Annotated[int | None, Field("Version", 0, VERSION_MAX)]
@@ -74,10 +75,15 @@ class Validation:
     outcome: ChangeOutcome | None = None
 
 
+def sees_secrets(session: Session) -> bool:
+    """Return whether the caller gets configurations and journals unmasked."""
+    is_admin = session.identity is not None and session.identity.role == "admin"
+    return session.is_local or is_admin
+
+
 def visible(session: Session, text: str) -> str:
     """Return `text` as the caller may see it."""
-    is_admin = session.identity is not None and session.identity.role == "admin"
-    return text if session.is_local or is_admin else without_secrets(text)
+    return text if sees_secrets(session) else without_secrets(text)
 
 
 @operation(Declaration("Show the configuration", "cluster config show", route="GET /configuration", right="status"))

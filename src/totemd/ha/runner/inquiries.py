@@ -23,10 +23,11 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.templates import AGENTS_S, time_for_agents_s
-from totemd.ha.logs import encode_log, log_steps
+from totemd.ha.logs import bounded, encode_log, log_steps
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ids import NodeId
 from totemd.record import replace
+from totemd.redaction import masked_log
 from totemd.releases import ClusterVersion
 from totemd.services.questions.topics import (
     ASSESS,
@@ -86,7 +87,8 @@ class Inquiries:
 
     def publish_log(self, name: str, lines: Sequence[str]) -> None:
         """Store the log lines of a failure of the service `name`, in the background."""
-        self._logs[name] = encode_log(lines)
+        # On-call tokens can read the file itself, so masking it for each reader would not do.
+        self._logs[name] = encode_log(masked_log(bounded(lines)))
         self._due.set()
 
     async def run(self) -> None:
