@@ -53,6 +53,24 @@ def test_a_large_log_loses_its_oldest_lines(read, filling):
     assert numbers == list(range(1000 - len(numbers), 1000))
 
 
+def test_one_journalctl_runs_at_a_time(read, tmp_path):
+    script = f"#!/bin/sh\nmkdir {tmp_path}/running || exit\nsleep 0.1\nrmdir {tmp_path}/running\necho alone\n"
+    (tmp_path / "journalctl").write_text(script)
+    answers = []
+
+    async def ask(reader):
+        answers.append((await reader.answer(LogInquiry(1, "a.service"))).lines)
+
+    async def ask_together():
+        reader = journal.Journal()
+        async with trio.open_nursery() as tasks:
+            for _ in range(4):
+                tasks.start_soon(ask, reader)
+
+    trio.run(ask_together)
+    assert answers == [("alone",)] * 4
+
+
 @pytest.mark.parametrize("script", ["#!/bin/sh\nexec sleep 10\n", "#!/nonexistent\n"], ids=["hangs", "broken"])
 def test_a_journal_that_fails_gives_no_lines(read, tmp_path, monkeypatch, script):
     monkeypatch.setattr(journal, "TIMEOUT_S", 0.1)
