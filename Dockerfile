@@ -1,4 +1,4 @@
-# The totemd container image; see docs/installation.md for how to run it. Build dependencies stay in the first stage.
+# The totemd container image; see docs/container-image.md for how to run it. Build dependencies stay in the first stage.
 #
 # BASE is any Debian from 12 on, or a derivative: an image with apt and Python 3.11 or newer in its archive.
 ARG BASE=docker.io/library/debian:bookworm-slim
@@ -37,13 +37,13 @@ RUN apt-get update \
     && install --directory --owner totemd --group root --mode 0775 /etc/corosync /run/totemd /var/lib/totemd \
         /run/totemd-files /var/lib/totemd-files /run/totemd-web /var/lib/totemd-web
 COPY --from=build /opt/totemd /opt/totemd
-ENV PATH=/opt/totemd/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONDONTWRITEBYTECODE=1
+COPY --from=build /source/packaging/image/health_check.py /usr/local/bin/totemd-health
+ENV PATH=/opt/totemd/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONDONTWRITEBYTECODE=1 TOTEMD_IMAGE=1
 USER 15405:0
-VOLUME /var/lib/totemd /var/lib/totemd-files
+# As volumes, the socket directories stay writable under a read-only root file system.
+VOLUME /var/lib/totemd /var/lib/totemd-files /run/totemd-files /run/totemd-web
 # The ring (5404 is only a source port) and the join protocol.
 EXPOSE 5405/udp 5406/tcp
-# Exit status 2 means that the daemon responds but has no quorum, which restarting the container would not fix.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=20s --retries=3 \
-    CMD totemctl status >/dev/null || test $? -eq 2
-# As PID 1, totemd runs the daemon as its child, and sends the last will if that child is killed (docs/installation.md).
-ENTRYPOINT ["totemd"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=20s --retries=3 CMD ["totemd-health"]
+# PID 1 runs the daemon, the store and the web UI, and sends the last will if the daemon is killed.
+ENTRYPOINT ["totemd", "--whole-node"]

@@ -52,8 +52,8 @@ help:
 	@echo "make uninstall  undo that; make purge also deletes the state, the guards and the firewall (root; docs/upgrade.md)"
 	@echo "             install, deb and image compile the hot modules if possible (about 5 minutes on two CPUs); COMPILE=0 skips that"
 	@echo "make deb     build the Debian packages, into build (docs/installation.md)"
-	@echo "make image   build a container image with docker, podman or buildah; BASE= selects another Debian image (docs/installation.md)"
-	@echo "make image-test  test that image in a cluster of three containers (root, buildah)"
+	@echo "make image   build a container image with docker, podman or buildah; BASE= selects another Debian image (docs/container-image.md)"
+	@echo "make image-test  build the image with Debian's podman, and test it on three hosts (root, mmdebstrap); COMPILE=0 is faster"
 	@echo "make man     generate man pages and shell completion (bash, zsh, fish), into build/man and build/completion"
 	@echo "make pages   regenerate docs/commands.md, configuration.md, limits.md, metrics.md and operations.md from the code"
 	@echo "make docs    build the manual as a site, into build/site; fails on any broken link"
@@ -205,8 +205,8 @@ deb:
 image:
 	packaging/image/build
 
-image-test: $(VENV)/installed
-	PYTHONPATH=tests/lab $(BIN)/python packaging/image/try_cluster.py
+image-test: test-bytecode
+	$(BIN)/pytest --suite system tests/image $(PYTEST_ARGS)
 
 clean:
-	rm -rf $(VENV) .venv-compiled build/compiled build/man build/completion build/site build/mutate build/kernels build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled build/compiled build/man build/completion build/site build/mutate build/kernels build/image build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -1,4 +1,4 @@
-"""`make image` with each image builder, and with none. `make image-test` tests the image itself."""
+"""`make image` with each image builder, and with none. tests/image tests the image itself."""
 
 import os
 import shutil

@@ -20,6 +20,7 @@ from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, COMMITT
 from totemd.daemon.managed.node_files import JOINING_FILE, PUBLIC, SECRET, remove, store_identity, write_file
 from totemd.daemon.managed.path_allowlist import LOG_DIRECTORY, is_below_log_directory, log_files
 from totemd.errors import ConfigError, MachineError
+from totemd.host import container
 from totemd.host.state import DEFAULT_STATE_DIR, read_file
 from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.seal.keys import KeyRing, new_key
@@ -232,6 +233,10 @@ class NodeFiles:
         """Return the shell command to suggest to the operator for starting the daemon."""
         from totemd.host.configuration import DEFAULT_FILE
 
+        if container.has_entry_point():
+            return "totemctl status              the container starts the node by itself"
+        if container.in_image():
+            return "docker run --detach ...      with the same volumes, and the image's own entry point"
         if has_unit():
             return f"systemctl enable --now {daemon_unit()}"
         words = ["totemd"]

@@ -1,5 +1,6 @@
 """Setup of this node's replica of the shared files, which the totemd-files service maintains."""
 
+import fcntl
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -21,7 +22,9 @@ from totemd.admin.session import Session
 from totemd.client import Files, open_files
 from totemd.client.errors import TotemdClientError
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
+from totemd.host import container
 from totemd.host.configuration import DEFAULT_FILE
+from totemd.host.state import DEFAULT_STATE_DIR
 from totemd.host.web.settings import KEY as WEB_KEY
 
 STATE: Final = "/var/lib/totemd-files"
@@ -38,13 +41,15 @@ POLL_S: Final = 0.1
 
 
 def start_hint(config: str | Path) -> str:
-    """Return the shell command for starting totemd-files by hand, or "" if systemd starts it."""
+    """Return the shell command for starting totemd-files by hand, or "" if systemd or the image starts it."""
+    if container.in_image():
+        return ""
     # A configuration at another path belongs to a daemon that the service does not know about.
     is_served = str(config) == DEFAULT_FILE and has_systemd() and is_installed(FILES_UNIT)
     return "" if is_served else START
 
 
-def begin(config: str | Path, state: Path = Path(STATE)) -> str:
+def begin(config: str | Path, state: Path = Path(STATE), node_state: Path = Path(DEFAULT_STATE_DIR)) -> str:
     """Enable totemd-files on a node that has just created or joined a cluster, if systemd manages that service.
 
     A database left over from another cluster is moved aside first. Return an error message, or "". An error does not
@@ -52,9 +57,15 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
     """
     if start_hint(config):
         return ""
-    # A service runner would mistake the new cluster's files for a later state of the old ones.
-    stop_runner()
-    systemctl("stop", FILES_UNIT)
+    if container.in_image():
+        state = container.STORE.state_dir(node_state)
+        # A join that is repeated in a second container finds the replica of the running node.
+        if _is_in_use(state):
+            return ""
+    else:
+        # A service runner would mistake the new cluster's files for a later state of the old ones.
+        stop_runner()
+        systemctl("stop", FILES_UNIT)
     try:
         put_aside(state)
     except OSError as error:
@@ -64,7 +75,7 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
 
 def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
     """Enable totemd-files.service, unless the administrator has turned it off. Return an error message or ""."""
-    if start_hint(config):
+    if start_hint(config) or container.in_image():
         return ""
     # An existing state directory shows that the service was set up before. If the service is disabled now, the
     # administrator has turned it off.
@@ -82,6 +93,22 @@ def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
         # Starting corosync.service does not pull in the files service.
         systemctl("start", "--no-block", FILES_UNIT)
     return ""
+
+
+def is_switched_on() -> bool:
+    """Return whether systemd or the image's entry point is to run a store on this node."""
+    if container.has_entry_point():
+        return container.is_expected(container.STORE)
+    return has_systemd() and is_enabled(FILES_UNIT)
+
+
+def _is_in_use(state: Path) -> bool:
+    try:
+        with (state / "files.sqlite").open("rb") as database:
+            fcntl.lockf(database, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def put_aside(state: Path) -> None:
@@ -104,7 +131,7 @@ def wait_until_counted(config: str | Path, timeout_s: float = COUNTED_TIMEOUT_S)
 
     Until then, the files cannot do without another node as quorum can. Without a store there is nothing to wait for.
     """
-    if start_hint(config) or not is_enabled(FILES_UNIT):
+    if start_hint(config) or not is_switched_on():
         return True
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:

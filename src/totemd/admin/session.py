@@ -14,6 +14,7 @@ from totemd.client.protocol import ClientProtocol
 from totemd.client.records import Node
 from totemd.client.requests import Request
 from totemd.diagnosis.names import names_of, node_label
+from totemd.host.container_advice import suited
 from totemd.naming import node_name
 from totemd.releases import is_too_old
 
@@ -179,6 +180,7 @@ class Session(ExitStack):
 
     def warn(self, text: str) -> None:
         """Add a warning to the operation's result."""
+        text = suited(text)
         if text not in self.warnings:
             self.warnings.append(text)
             self._on_warning(text)

@@ -23,6 +23,7 @@ from totemd.daemon.start_files import (
 )
 from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
 from totemd.host.configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
+from totemd.host.container import in_image
 from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
 from totemd.host.start_error import clear_start_error, note_start_error
 from totemd.host.state import DEFAULT_STATE_DIR as DEFAULT_STATE_DIR
@@ -107,6 +108,8 @@ def main(arguments: list[str] | None = None) -> int:
         options = parser.read_and_warn(arguments)
         if options.json and not options.test:
             parser.error("--json needs -t")
+        if options.whole_node and not in_image():
+            parser.error("--whole-node works only in the container image")
         status = _run(options)
         sys.stdout.flush()
         return status
@@ -129,7 +132,7 @@ def _run(options: argparse.Namespace) -> int:
         served = -1
         from totemd.daemon.last_will import CrashNotifier
 
-        keeper = CrashNotifier()
+        keeper = CrashNotifier(_prepare_whole_node(options) if options.whole_node else ())
         while True:
             configuration, committed = _wait_for_local_address(options)
             status = _serve(configuration, committed, options, keeper)
@@ -150,6 +153,12 @@ def _run(options: argparse.Namespace) -> int:
             # EXIT_USAGE keeps systemd from restarting the unit every two seconds.
             return EXIT_ERROR if options.test else EXIT_USAGE
         return int(getattr(error, "exit_status", EXIT_ERROR))
+
+
+def _prepare_whole_node(options: argparse.Namespace) -> list[str]:
+    from totemd.cli.container_start import prepare
+
+    return prepare(Path(options.config), options.state_dir, options.run_dir)
 
 
 def _explained(error: Exception, options: argparse.Namespace) -> str:
@@ -351,6 +360,11 @@ def _parser() -> Parser:
     )
     parser.add_argument(
         "--keyfile", metavar="FILE", help="key file for an encrypted ring (default: totem.keyfile in the configuration)"
+    )
+    parser.add_argument(
+        "--whole-node",
+        action="store_true",
+        help="as the container image's entry point: also run the store and the web UI, as configured",
     )
     return parser
 

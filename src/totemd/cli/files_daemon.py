@@ -14,6 +14,7 @@ from totemd import __version__
 from totemd.cli.deferred import UNUSED_BY_SERVERS, defer
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.errors import MachineError, OperatorError
+from totemd.host import container
 from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 
 if TYPE_CHECKING:
@@ -96,8 +97,9 @@ def _parser() -> Parser:
     serve.add_argument(
         "--socket", metavar="PATH", help="the daemon's socket (default: $TOTEMD_SOCKET or /run/totemd/totemd.sock)"
     )
+    state = os.environ.get(container.STATE_VARIABLE, STATE)
     serve.add_argument(
-        "--state-dir", metavar="DIR", default=STATE, type=Path, help=f"state directory (default: {STATE})"
+        "--state-dir", metavar="DIR", default=state, type=Path, help=f"state directory (default: {STATE})"
     )
     serve.add_argument("--run-dir", metavar="DIR", default=RUN, type=Path, help=f"socket directory (default: {RUN})")
     serve.add_argument(
@@ -177,6 +179,8 @@ def main() -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
+    if container.hand_over(container.STORE, arguments.run_dir):
+        return 0
     # trio imports this for networks, and the store has only Unix sockets.
     defer("ssl")
     import trio

@@ -6,7 +6,7 @@ CHANNEL is a socket to the daemon. EOF on it shows that the daemon has exited, w
 sends a packet that the daemon prepared earlier (protocol/, chapter "Membership", section "The last will").
 
 In a container, all processes die when PID 1 exits. To outlive the daemon, the notifier then runs as PID 1 with the
-daemon as its child. DAEMON is that child's pid.
+daemon as its child. DAEMON is that child's pid. In the container image, whole_node.py extends that process.
 
 The notifier idles for the daemon's whole lifetime, so it saves memory by importing very little. Importing contextlib
 and typing would triple its memory use.
@@ -20,6 +20,10 @@ import time
 from _socket import SOCK_DGRAM, socket
 from errno import EADDRINUSE
 from marshal import loads
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 MESSAGE_MAX = 1 << 18
 """Maximum size in bytes of a message from the daemon to its crash notifier process.
@@ -87,11 +91,11 @@ def _bind(sender: socket, source: tuple[object, ...], options: list[tuple[int, i
     return None
 
 
-def act_as_init(daemon: int) -> list[int]:
+def act_as_init(daemon: int, reaped: "Callable[[int, int], None] | None" = None) -> list[int]:
     """Install the signal handlers of a container's init process: forward signals to the daemon, reap orphans.
 
     `daemon` is the daemon's pid. Return a list that the caller can poll to wait for the daemon's exit: it is empty
-    while the daemon runs, and then holds the exit status.
+    while the daemon runs, and then holds the exit status. `reaped` gets the pid and status of each process that ends.
     """
     import signal
 
@@ -104,8 +108,11 @@ def act_as_init(daemon: int) -> list[int]:
     def reap(number: int, frame: object) -> None:
         try:
             while (found := os.waitpid(-1, os.WNOHANG))[0]:
+                status = os.waitstatus_to_exitcode(found[1])
                 if found[0] == daemon:
-                    exit_statuses.append(os.waitstatus_to_exitcode(found[1]))
+                    exit_statuses.append(status)
+                if reaped is not None:
+                    reaped(found[0], status)
         except ChildProcessError:
             pass
 
@@ -123,8 +130,12 @@ def main(channel: str, daemon: str = "") -> int:
     If totemd is started as PID 1 of a container, the helper acts as init and the daemon runs as its child. The helper
     then exits with the daemon's status, or with 128 plus the number of the signal that killed the daemon.
     """
-    exit_statuses = act_as_init(int(daemon)) if daemon else [0]
-    will = wait(socket(fileno=int(channel)))
+    return outlive(int(channel), act_as_init(int(daemon)) if daemon else [0])
+
+
+def outlive(channel: int, exit_statuses: list[int]) -> int:
+    """Wait for the daemon's end, send its last will if it has left one, and return its exit status."""
+    will = wait(socket(fileno=channel))
     if will and send_last_will(will):
         try:
             os.write(2, b"totemd: the daemon ended without leaving its ring; the other nodes were told\n")
@@ -132,7 +143,12 @@ def main(channel: str, daemon: str = "") -> int:
             pass
     while not exit_statuses:
         time.sleep(0.005)
-    return exit_statuses[0] if exit_statuses[0] >= 0 else 128 - exit_statuses[0]
+    return as_in_shell(exit_statuses[0])
+
+
+def as_in_shell(status: int) -> int:
+    """Return an exit status, or 128 plus the number of the signal that a negative `status` stands for."""
+    return status if status >= 0 else 128 - status
 
 
 if __name__ == "__main__":

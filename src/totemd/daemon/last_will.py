@@ -57,24 +57,25 @@ class CrashNotifier:
     Create it before loading the encryption keys, so that the helper never has them in its memory.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, init: Sequence[str] = ()) -> None:
         """Start the helper process that tells the other nodes if the daemon crashes.
 
         The helper must outlive the daemon, but in a container no process outlives PID 1. So a daemon that is PID 1
-        forks: the parent becomes the helper, and the child continues as the daemon.
+        forks: the parent becomes the helper, and the child continues as the daemon. It also does so if `init`
+        gives Python's arguments for a helper that runs the whole node.
         """
         self.hindrance: str | None = None
         """The reason why the helper process that reports a daemon crash could not be started, or None."""
         self._pid = 0
-        self._spawn()
+        self._spawn(init)
 
-    def _spawn(self) -> None:
+    def _spawn(self, init: Sequence[str] = ()) -> None:
         self.channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.channel.setblocking(False)
         with theirs:
             theirs.set_inheritable(True)
-            command = [sys.executable, "-I", "-S", PROGRAM, str(theirs.fileno())]
-            if os.getpid() == 1:
+            command = [sys.executable, "-I", *(init or ("-S", PROGRAM)), str(theirs.fileno())]
+            if init or os.getpid() == 1:
                 _exec_in_parent(command)
                 return
             self.hindrance = None

@@ -9,6 +9,7 @@ from math import ceil
 from typing import Final
 
 from totemd.client.records import QuarantinedNode, Status
+from totemd.host.container_advice import suited
 from totemd.naming import listed, mention, phrase, say
 
 QUARANTINE: Final = "quarantine"
@@ -70,7 +71,10 @@ def quorum_blocker(status: Status) -> str:
 
 def warning_texts(status: Status) -> Iterator[str]:
     """Yield the warnings in the daemon's `status` as text, with full details for each node excluded for bad links."""
-    yield from (phrase(warning.text, warning.mentions) for warning in status.warnings if warning.kind != QUARANTINE)
+    for warning in status.warnings:
+        if warning.kind != QUARANTINE:
+            # A warning names its nodes before its remedy.
+            yield phrase(suited(warning.text), warning.mentions)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:
         yield (

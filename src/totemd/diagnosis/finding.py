@@ -12,6 +12,7 @@ from totemd.diagnosis.rules.rule import Outcome as Outcome
 from totemd.diagnosis.rules.rule import Rule
 from totemd.diagnosis.rules.rule import Severity as Severity
 from totemd.firewall.advice import how_to_open
+from totemd.host.container_advice import suited
 from totemd.ids import NodeId
 from totemd.naming import Wording, join_texts, listed, named, say
 from totemd.record import record, replace
@@ -129,6 +130,10 @@ class Finding:
 
     def advice(self, names: Names, unit: str = "totemd") -> Remedy:
         """Return the remedy for daemons that run as `unit`. What its rule lacks comes from the included findings."""
+        remedy = self._advice_for_systemd(names, unit)
+        return replace(remedy, text=suited(remedy.text), command=suited(remedy.command))
+
+    def _advice_for_systemd(self, names: Names, unit: str) -> Remedy:
         parts = [*self.parts()]
         commands = [part._fill(part.rule.command, None, unit) for part in parts]
         acted = next((part for part in parts if part.rule.operation), self)
@@ -165,7 +170,7 @@ class _Wording(Wording):
             case Finding(), "":
                 return value.sentence
             case Finding(), _:
-                return say("; {}" if format_spec == "also" else "{}", value.advice(None, self._unit).text)
+                return say("; {}" if format_spec == "also" else "{}", value._advice_for_systemd(None, self._unit).text)
             case (tuple(), "") | (_, "node"):
                 return listed(value if isinstance(value, tuple) else (value,))
             case tuple(), _:

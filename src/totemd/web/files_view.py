@@ -13,6 +13,7 @@ from totemd.files.core.rights import SEARCH, WRITE, may
 from totemd.files.core.tree import Rights
 from totemd.files.reserved import is_closed_to_tokens
 from totemd.files.store.admission import TOKEN_CALLERS
+from totemd.host.container_advice import suited
 from totemd.web.callers import ANONYMOUS, CLIENT_NAME, Caller, store_as
 from totemd.web.view import Query, ViewResult, message_page
 
@@ -46,7 +47,9 @@ async def _with_store(caller: Caller, view: Callable[[AsyncFiles], Awaitable[Vie
         async with store_as(caller) if caller.token else open_files_async(None, name=CLIENT_NAME) as store:
             return await view(store)
     except CannotConnect as error:
-        return message_page(f"{error}. To enable the shared files on this node: systemctl enable --now totemd-files")
+        return message_page(
+            suited(f"{error}. To enable the shared files on this node: systemctl enable --now totemd-files")
+        )
     except Refused as refusal:
         return message_page(refusal.message, "/files")
     except TotemdClientError as error:

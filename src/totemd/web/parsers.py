@@ -1,9 +1,11 @@
 """Parsers and help of `totemctl web`, imported only when that command is used."""
 
 import argparse
+import os
 from pathlib import Path
 
 from totemd.durations import Duration
+from totemd.host.container import STATE_VARIABLE
 from totemd.host.web.settings import PORT, PORT_MIN
 from totemd.limits import API_ROLES
 from totemd.presentation.terminal.command_line import Commands, common_options, number
@@ -186,8 +188,9 @@ examples:
         help="PEM file with the TLS certificate, its chain and its key, in any order",
     )
     serve.add_argument("--key", metavar="FILE", type=Path, help="PEM file with the key, if --certificate lacks it")
+    state = os.environ.get(STATE_VARIABLE, STATE)
     serve.add_argument(
-        "--state-dir", metavar="DIR", default=STATE, type=Path, help=f"state directory (default: {STATE})"
+        "--state-dir", metavar="DIR", default=state, type=Path, help=f"state directory (default: {STATE})"
     )
     serve.add_argument(
         "--run-dir",

@@ -14,6 +14,7 @@ from secrets import token_urlsafe
 from typing import Any, Final
 
 from totemd.errors import MachineError
+from totemd.host import container
 from totemd.host.web.failure import publish_failure
 from totemd.presentation.terminal.command import CommandError
 from totemd.record import record
@@ -53,6 +54,8 @@ class Endpoint:
 
 def serve(arguments: Namespace) -> int:
     """Run `totemctl web serve`."""
+    if container.hand_over(container.WEB, arguments.run_dir):
+        return 0
     try:
         return _serve(arguments)
     except Exception as error:

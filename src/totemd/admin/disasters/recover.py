@@ -9,7 +9,8 @@ from totemd.admin.disasters.backup import store_status
 from totemd.admin.disasters.old_hosts import Answers, probe
 from totemd.admin.errors import CommandError
 from totemd.admin.files.secret_files import confidential_paths
-from totemd.admin.service_units import FILES_UNIT, has_systemd, is_enabled
+from totemd.admin.replica_setup import is_switched_on
+from totemd.admin.service_units import FILES_UNIT
 from totemd.client import Files
 from totemd.client._plans import LEASE_S
 from totemd.client.blocking import BlockingClient
@@ -244,7 +245,7 @@ class Recovery:
         try:
             status, stores = store_status(self._files), self._files.survey()["stores"]
         except CannotConnect:
-            return Replicas(STORE_STOPPED) if has_systemd() and is_enabled(FILES_UNIT) else None
+            return Replicas(STORE_STOPPED) if is_switched_on() else None
         if status["reason"] not in ("", "no_quorum"):
             self._waits_for = status["text"]
         missing = tuple(copy["nodeid"] for copy in status["copies"] if not copy["here"])

@@ -44,6 +44,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.storage.drbd.core import resources_of
 from totemd.ha.storage.drbd.ledger import Ledger
+from totemd.host import container
 from totemd.host.addresses import machine_addresses
 from totemd.host.state import read_file
 from totemd.ids import NodeId
@@ -193,7 +194,7 @@ class Restore:
         """Write the files that make this host the new cluster's node. Raise CommandError or MachineError."""
         files = self._node_files
         write_file(self._marker, self._mark(plan.identity), SECRET)
-        if problem := replica_setup.begin(files.config):
+        if problem := replica_setup.begin(files.config, node_state=files.state_dir):
             raise CommandError(problem)
         table = bytes.fromhex(self._backup.manifest.api_tokens) if with_tokens else b""
         tokens = files.state_dir / state_file_name(plan.node.nodeid)
@@ -201,7 +202,9 @@ class Restore:
         files.write_new_cluster(plan.configuration, plan.identity)
 
     def start(self) -> bool:
-        """Start the daemon and the store if systemd manages them, and return whether it does."""
+        """Start the daemon and the store if systemd manages them. Return whether they start without the user."""
+        if container.in_image():
+            return container.has_entry_point()
         if replica_setup.start_hint(self._node_files.config):
             return False
         self._progress.note("starting totemd and totemd-files")

@@ -15,6 +15,7 @@ from totemd.cli.cluster.files import NodeFiles, default_node_name, given_address
 from totemd.cli.cluster.unattended.existing_node import report_existing_node
 from totemd.config.addresses import multicast_address
 from totemd.config.knet import DEFAULT_PORT
+from totemd.host import container
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.editing.nodelist import ListedNode, check_cluster_name, new_cluster
 from totemd.managed.identity import new_identity
@@ -61,8 +62,9 @@ def create(arguments: Namespace) -> int:
         print_result(arguments, text.rstrip("\n"), dry_run=True, configuration=text, changed=False)
         return 0
     warnings = _subnet_warnings(addresses) + _multicast_warnings(arguments, address)
-    files.write_new_cluster(text, identity)
-    warnings += filter(None, [replica_setup.begin(files.config)])
+    with container.setting_up(files.config):
+        files.write_new_cluster(text, identity)
+        warnings += filter(None, [replica_setup.begin(files.config, node_state=files.state_dir)])
     facts = {
         "cluster_name": arguments.name,
         "nodeid": arguments.node_id,

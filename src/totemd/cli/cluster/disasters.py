@@ -24,6 +24,7 @@ from totemd.cli.files.command import connected
 from totemd.client import Files
 from totemd.diagnosis.names import counted
 from totemd.errors import MachineError, OperatorError, printable, printable_lines
+from totemd.host.container_advice import suited
 from totemd.host.core_files import disable_core_dumps
 from totemd.naming import abbreviated, name_and_id
 from totemd.presentation.terminal.command import CommandError, connect, print_result, print_warning, progress
@@ -130,8 +131,8 @@ def restore(arguments: Namespace) -> int:
             if not has_systemd and not operation.has_node:
                 text = (
                     f"{about}\nThe restore is not complete. Start both daemons, then run this command again:\n"
-                    f"  {node_files.start_hint()}\n  {replica_setup.START}"
-                )
+                    f"  {node_files.start_hint()}\n  {replica_setup.start_hint(node_files.config)}"
+                ).rstrip()
                 print_result(arguments, text, **facts, done=False, changed=True)
                 return NOT_STARTED
             with _store(arguments) as files:
@@ -148,7 +149,7 @@ def restore(arguments: Namespace) -> int:
     with local_session(arguments) as session, report_interrupt(arguments, lambda: unchecked):
         outcome = Outcome(session, arguments.timeout, has_systemd=has_systemd)
         outcome.check(had_firewall=operation.had_firewall)
-    problems = [f"{one.text}\n  To mend it: {one.remedy}." for one in outcome.problems]
+    problems = [f"{one.text}\n  To mend it: {suited(one.remedy)}." for one in outcome.problems]
     facts |= {"services_not_running": outcome.services_not_running, "problems": outcome.problems}
     facts |= {"notes": outcome.notes, "warnings": [*operation.warnings, *session.warnings]}
     text = printable_lines("\n".join([text, *outcome.notes, *problems]))

@@ -26,6 +26,7 @@ from totemd.client.errors import TotemdClientError
 from totemd.config.uidgid import access_warnings
 from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import BadPacket, OperatorError
+from totemd.host import container
 from totemd.host.addresses import machine_subnets
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.tls_frames import receive_frame
@@ -79,6 +80,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
         report_interrupt(
             arguments, lambda: _RESUME_HINT if attempt.reported else "this host was not added to the cluster"
         ),
+        container.setting_up(files.config),
         _undone_unless_listed(attempt, begun),
     ):
         with signals.held():
@@ -346,13 +348,15 @@ def _start(arguments: Namespace, files: NodeFiles) -> str | None:
 
     If the user has to start the daemon (--no-start, or no systemd unit), return the shell command for that instead.
     """
-    if problem := replica_setup.begin(files.config):
+    if problem := replica_setup.begin(files.config, node_state=files.state_dir):
         progress(arguments, problem)
     if arguments.start is not None or (has_unit() and not arguments.no_start):
         progress(arguments, "starting the daemon")
     if arguments.start is not None:
         # A new session lets the daemon outlive the terminal. Standard output is reserved for this command's JSON.
         subprocess.Popen(arguments.start, shell=True, stdin=subprocess.DEVNULL, stdout=2, start_new_session=True)
+        return None
+    if container.has_entry_point() and not arguments.no_start:
         return None
     if arguments.no_start or not has_unit():
         return files.start_hint()

@@ -227,6 +227,10 @@ def print_error(text: str, status: int, *, as_json: bool, also_as_result: bool =
     With `as_json`, print a JSON object that holds the message and the exit `status`. If `also_as_result` is set too,
     repeat that object on standard output.
     """
+    # Imported lazily, like json below.
+    from totemd.host.container_advice import suited
+
+    text = suited(text)
     if not as_json:
         print(f"totemctl: {printable_lines(text)}", file=sys.stderr)
         return
