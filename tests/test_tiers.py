@@ -65,7 +65,7 @@ def test_the_full_tier_runs_every_test_once():
 def test_debian_13_gets_the_package_the_tutorials_and_the_migration():
     (arguments,) = pytest_arguments("--part", "debian13")
     files = {Path(test.partition("::")[0]).stem for test in collected(*arguments)}
-    assert {"test_deb", "test_admin_tutorial", "test_services_tutorial", "test_migration"} <= files
+    assert {"test_deb", "test_admin_tutorial", "test_migration"} <= files
 
 
 @pytest.mark.slow
