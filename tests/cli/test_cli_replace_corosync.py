@@ -6,7 +6,7 @@ from argparse import Namespace
 import pytest
 
 from totemd.cli import replace_corosync as module
-from totemd.cli.corosync_stack import Votes
+from totemd.cli.corosync_stack import Resources, Votes
 from totemd.daemon.clients import qb_memory
 from totemd.presentation.terminal.command import CommandError
 
@@ -74,6 +74,13 @@ def test_a_unit_that_requires_totemd_service_is_not_left_stopped(machine, monkey
     with pytest.raises(CommandError, match=r"app\.service"):
         run(force=False)
     assert machine == []
+
+
+@pytest.mark.parametrize("maintenance", [False, True])
+def test_the_result_says_how_to_end_maintenance_mode(machine, monkeypatch, capsys, maintenance):
+    monkeypatch.setattr(module, "resources", lambda: Resources(frozenset({"hake"}), maintenance, here=0))
+    run()
+    assert ("--name maintenance-mode --update false" in capsys.readouterr().out) == maintenance
 
 
 def test_a_change_that_fails_leaves_nothing_stopped(machine, monkeypatch):

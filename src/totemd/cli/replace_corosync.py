@@ -123,6 +123,11 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
         f"This node now runs the {kind} daemon, and rejoined the cluster after {away_s:.0f} s. Continue with the next "
         "node."
     )
+    if pacemaker is not None and pacemaker.maintenance:
+        text += (
+            "\nAfter the last node, end pacemaker's maintenance mode: "
+            "crm_attribute --name maintenance-mode --update false"
+        )
     print_result(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1), changed=True)
 
 

@@ -1,5 +1,6 @@
 """Host requirements of knet: missing ones are reported before the ring starts and on reload."""
 
+import errno
 import re
 import sys
 from pathlib import Path
@@ -45,6 +46,19 @@ def test_the_key_is_read_and_its_size_checked(tmp_path: Path) -> None:
     knet = with_key(configuration).transport.knet
     assert knet is not None
     assert knet.key == bytes(128)
+
+
+def test_a_user_who_may_not_read_the_key_is_not_told_to_replace_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    configuration = small_configuration("127.0.0.1", transport="knet", totem="secauth: on")
+
+    def refuse(path: Path, mode: str) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", refuse)
+        with pytest.raises(MachineError, match="only root") as refusal:
+            with_key(configuration)
+    assert "corosync-keygen" not in str(refusal.value)
 
 
 def test_random_bytes_are_never_reused():

@@ -69,6 +69,11 @@ def _read_key(path: Path) -> bytes:
             f"the ring is encrypted, but there is no key file {path}; "
             "copy it from another node or, for a new cluster, create it with corosync-keygen"
         ) from None
+    except PermissionError as error:
+        raise MachineError(
+            f"cannot read the key file {path}: {error.strerror}; only root and the daemon's user may read it: retry "
+            "as one of them"
+        ) from error
     except OSError as error:
         raise MachineError(
             f"cannot read the key file {path}: {error.strerror}; "
