@@ -140,7 +140,9 @@ def test_a_running_node_on_other_disks_is_repaired_and_purged(debs_of, room, rel
     for place in mounted:
         machine.must("sh", "-ec", f"mount --mkdir -t tmpfs -o mode=755 disk {place}; mkdir -m 700 {place}/lost+found")
     slowly(machine, *INSTALL, *debs_of(machine, release, ["totemd"]))
-    machine.must("systemctl", "enable", "totemd-files")
+    if release == "previous":
+        # It takes the mount point for the sign of a store that an administrator has turned off.
+        machine.must("systemctl", "enable", "totemd-files")
     add_service_and_firewall(room)
     if release == "previous":
         # Its firewall empties the directory while it is off.

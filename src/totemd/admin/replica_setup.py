@@ -24,6 +24,7 @@ from totemd.client.errors import TotemdClientError
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
 from totemd.host import container
 from totemd.host.configuration import DEFAULT_FILE
+from totemd.host.mounts import each_mount
 from totemd.host.state import DEFAULT_STATE_DIR
 from totemd.host.web.settings import KEY as WEB_KEY
 
@@ -77,9 +78,8 @@ def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
     """Enable totemd-files.service, unless the administrator has turned it off. Return an error message or ""."""
     if start_hint(config) or container.in_image():
         return ""
-    # An existing state directory shows that the service was set up before. If the service is disabled now, the
-    # administrator has turned it off.
-    if not state.exists() and not is_masked(FILES_UNIT):
+    # If the service was set up before and is disabled now, the administrator has turned it off.
+    if not _was_set_up(state) and not is_masked(FILES_UNIT):
         done = systemctl("enable", FILES_UNIT)
         if done.returncode:
             return (
@@ -109,6 +109,20 @@ def _is_in_use(state: Path) -> bool:
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
+
+
+def _was_set_up(state: Path) -> bool:
+    """Return whether the state directory has held a replica, or is the empty one that `switch_on` creates.
+
+    A mount point or a link may be there before the first start, and outlasts a purge.
+    """
+    try:
+        names = [path.name for path in state.iterdir()]
+        if names:
+            return any(name.startswith(("files.sqlite", "separated-")) for name in names)
+        return not state.is_symlink() and all(mount.path != str(state.resolve()) for mount in each_mount())
+    except OSError:
+        return state.exists()
 
 
 def put_aside(state: Path) -> None:
