@@ -1,6 +1,7 @@
 #!/usr/bin/python3 -IS
 """`totemd-health`, the image's health check: exit with 0 if each program that should run answers, and else with 1.
 
+It also exits with 1 for a minute after the store or the web UI has ended by itself.
 It ignores quorum, which a restart would not restore. It runs every ten seconds, so it imports next to nothing.
 """
 
@@ -25,8 +26,8 @@ def ask(path: str) -> None:
     connection.close()
 
 
-def expected_sockets(daemon: str) -> list[str]:
-    """Return the sockets that the entry point has listed. With another entry point, there are none."""
+def expectations(daemon: str) -> list[str]:
+    """Return the entry point's list: sockets, and after "!" programs that have ended. Other entry points have none."""
     try:
         with open(os.path.join(os.path.dirname(daemon), "expected")) as file:
             return file.read().splitlines()
@@ -45,7 +46,10 @@ def main() -> int:
     path = daemon = os.environ.get("TOTEMD_SOCKET") or "/run/totemd/totemd.sock"
     try:
         ask(daemon)
-        for path in expected_sockets(daemon):
+        for path in expectations(daemon):
+            if path.startswith("!"):
+                print(f"{path[1:]} has ended within the last minute; see the container's log")
+                return 1
             ask(path)
     except OSError as error:
         print(f"no answer at {error.filename or path}: {error.strerror or error}; see the container's log")

@@ -229,6 +229,10 @@ def test_a_program_that_fails_makes_the_container_unhealthy_but_keeps_its_vote(h
 
     host.shell(f"kill -KILL {pids(host, STORE)[0]}")
     wait("the log's line", lambda: "the store has ended with status 137" in log(host))
+    wait_for_replicas([host])
+    assert not is_healthy(host)
+    # New options end that minute early.
+    host.shell("docker exec sea totemd-files serve --socket /run/totemd/totemd.sock")
     wait("health", lambda: is_healthy(host))
     ctl(host, "web serve --certificate /missing.pem")
     wait("the log's line", lambda: "the web UI has ended with status 1" in log(host))
@@ -236,6 +240,9 @@ def test_a_program_that_fails_makes_the_container_unhealthy_but_keeps_its_vote(h
     host.shell("docker exec sea rm /run/totemd-web/arguments")
     wait("health", lambda: is_healthy(host))
     assert pids(host, DAEMON) == daemon
+    # Another user's command does not pass to the entry point.
+    host.attempt("docker exec --user 54321:0 sea timeout 5 totemctl web serve --certificate /missing.pem")
+    assert not succeeds(host, "docker exec sea test -e /run/totemd-web/arguments")
 
     host.shell(f"kill -STOP {pids(host, STORE)[0]}")
     began = time.monotonic()

@@ -97,7 +97,7 @@ def _parser() -> Parser:
     serve.add_argument(
         "--socket", metavar="PATH", help="the daemon's socket (default: $TOTEMD_SOCKET or /run/totemd/totemd.sock)"
     )
-    state = os.environ.get(container.STATE_VARIABLE, STATE)
+    state = container.store_state(STATE)
     serve.add_argument(
         "--state-dir", metavar="DIR", default=state, type=Path, help=f"state directory (default: {STATE})"
     )

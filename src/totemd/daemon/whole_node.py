@@ -20,12 +20,15 @@ from typing import Final
 
 from totemd.daemon import crash_notifier
 from totemd.errors import MachineError
-from totemd.host.container import EXPECTED, STATE_VARIABLE, STORE, WEB, Program, read_request
+from totemd.host.container import ENDED, EXPECTED, STATE_VARIABLE, STORE, WEB, Program, read_request
 from totemd.host.processes import process_name
 from totemd.host.state import replace_file
 
 POLL_S: Final = 1.0
 RESTART_S: Final = 2.0
+UNHEALTHY_S: Final = 60.0
+"""How long the container is unhealthy after a program has ended by itself. docker needs three failed checks in a row,
+so it would miss a program that crashes again and again."""
 KILL_S: Final = 15.0
 """How long a program may take to stop while the container keeps running."""
 STOP_S: Final = 3.0
@@ -50,12 +53,15 @@ class Child:
         self._daemon_socket = daemon_socket
         self._words: list[str] = []
         self._start_at = 0.0
+        self._unhealthy_until = 0.0
         self._kill_at: float | None = None
         """Set once the process has been told to stop."""
 
     def follow(self, words: list[str] | None) -> None:
         """Take the next step towards running with the arguments `words`, or towards not running if they are None."""
         now = time.monotonic()
+        if words != self._words:
+            self._unhealthy_until = 0.0
         if not self.pid:
             if words is not None and now >= self._start_at:
                 self._start(words)
@@ -72,8 +78,13 @@ class Child:
         if self._kill_at is None:
             _log(f"{self.program.title} has ended with status {crash_notifier.as_in_shell(status)}")
             self._start_at = time.monotonic() + RESTART_S
+            self._unhealthy_until = time.monotonic() + UNHEALTHY_S
         self.pid = 0
         self._kill_at = None
+
+    def has_ended_recently(self) -> bool:
+        """Return whether the program has ended by itself within UNHEALTHY_S, with the arguments that it has now."""
+        return time.monotonic() < self._unhealthy_until
 
     def _start(self, words: list[str]) -> None:
         assert not self.pid
@@ -104,7 +115,7 @@ class Supervisor:
         self._daemon = daemon
         self._node_state = node_state
         self._expected_file = daemon_socket.with_name(EXPECTED)
-        self._expected: list[Path] | None = None
+        self._expected: list[bytes] | None = None
         self._has_store = is_managed
         self._children = [Child(program, node_state, daemon_socket) for program in (STORE, WEB)]
         # Signal handlers may use only this kind of queue. None just wakes the thread.
@@ -154,7 +165,7 @@ class Supervisor:
         self._has_store = self._has_store or STORE.is_provided_for(self._node_state)
         while self._stop_by is None:
             wanted = self._wanted()
-            self._publish([program.socket for program in wanted])
+            self._publish(wanted)
             self._follow(wanted)
         while any(child.pid for child in self._children):
             self._follow({})
@@ -172,12 +183,14 @@ class Supervisor:
         self._has_store = STORE in wanted
         return wanted
 
-    def _publish(self, sockets: list[Path]) -> None:
-        if sockets == self._expected:
+    def _publish(self, wanted: dict[Program, list[str]]) -> None:
+        lines = [bytes(program.socket) for program in wanted]
+        lines += [f"{ENDED}{child.program.title}".encode() for child in self._children if child.has_ended_recently()]
+        if lines == self._expected:
             return
         try:
-            replace_file(self._expected_file, b"".join(bytes(each) + b"\n" for each in sockets), 0o644)
-            self._expected = sockets
+            replace_file(self._expected_file, b"".join(line + b"\n" for line in lines), 0o644)
+            self._expected = lines
         except MachineError:
             # Without the file, the health check fails. The next round tries again.
             self._expected = None

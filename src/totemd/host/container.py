@@ -10,9 +10,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from totemd.errors import MachineError
 from totemd.host.mounts import each_mount
-from totemd.host.state import read_file, replace_file
+from totemd.host.state import DEFAULT_STATE_DIR, replace_file
 
 OPTION: Final = "--whole-node"
 STATE_VARIABLE: Final = "TOTEMD_SUPERVISED_STATE"
@@ -20,6 +19,8 @@ STATE_VARIABLE: Final = "TOTEMD_SUPERVISED_STATE"
 
 EXPECTED: Final = "expected"
 """The entry point's file beside the daemon's socket. It lists the other sockets that must answer, one per line."""
+ENDED: Final = "!"
+"""Begins a line of that file which names a program that has recently ended by itself."""
 
 _ANONYMOUS_VOLUME: Final = re.compile(r"/[0-9a-f]{64}(/_data)?$")
 """How docker, podman and containerd name the volume that they create for a single container."""
@@ -100,12 +101,22 @@ def is_expected(program: Program) -> bool:
         return True
 
 
+def store_state(on_host: str) -> str:
+    """Return the store's default state directory. In the image, a store started by hand finds the same replica."""
+    if not in_image():
+        return on_host
+    return os.environ.get(STATE_VARIABLE) or str(STORE.state_dir(Path(DEFAULT_STATE_DIR)))
+
+
 def hand_over(program: Program, run_dir: Path) -> bool:
     """Have the entry point run this process's command line instead. Return False if this process has to do the work.
 
     Raise MachineError if the request cannot be stored.
     """
     if STATE_VARIABLE in os.environ or run_dir != program.socket.parent or not has_entry_point():
+        return False
+    # Another user's program must not get the rights of the node's user.
+    if os.geteuid() not in (0, _entry_point_user()):
         return False
     replace_file(program.request, json.dumps(sys.argv[1:]).encode(), 0o644)
     print(f"The container's entry point runs {program.title} with these options, and logs to the container's output.")
@@ -122,8 +133,12 @@ def forget_init_request() -> None:
 def read_request(program: Program) -> list[str] | None:
     """Return what `hand_over` has stored, or None if there is nothing usable."""
     try:
-        words = json.loads(read_file(program.request, _REQUEST_BYTES_MAX) or b"null")
-    except (MachineError, ValueError, RecursionError):
+        # All of group 0 can write to the directory, and so may a container that shares it.
+        with open(program.request, "rb", opener=_open_in_place) as file:
+            if os.fstat(file.fileno()).st_uid not in (0, os.geteuid()):
+                return None
+            words = json.loads(file.read(_REQUEST_BYTES_MAX) or b"null")
+    except (OSError, ValueError, RecursionError):
         return None
     if isinstance(words, list) and all(isinstance(word, str) for word in words):
         return words
@@ -151,6 +166,18 @@ def is_being_set_up(config: Path) -> bool:
     return False
 
 
+def _entry_point_user() -> int | None:
+    with suppress(OSError):
+        if found := re.search(rb"^Uid:\t\d+\t(\d+)", Path("/proc/1/status").read_bytes(), re.MULTILINE):
+            return int(found[1])
+    return None
+
+
+def _open_in_place(path: str, flags: int) -> int:
+    """Open without following a link, or waiting for the writer of a pipe."""
+    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
+
+
 def _lock(directory: Path, operation: int, opened: ExitStack) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     opened.callback(os.close, descriptor)
@@ -159,7 +186,8 @@ def _lock(directory: Path, operation: int, opened: ExitStack) -> None:
 
 def _has_entries(directory: Path) -> bool:
     try:
-        return bool(os.listdir(directory))
+        # An unused disk or share has entries of its own, such as .snapshot.
+        return any(name != "lost+found" and not name.startswith(".") for name in os.listdir(directory))
     except OSError as error:
         # What cannot be read may hold the data. The program then says why it cannot start.
         return not isinstance(error, FileNotFoundError)
