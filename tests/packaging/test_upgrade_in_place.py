@@ -15,6 +15,7 @@ import pytest
 from debs import ROOT, WRITER
 
 from totemd import __version__
+from totemd.releases import CURRENT
 from totemd_lab import guest
 from totemd_lab.booted import NAMES, Image, supervisors
 from totemd_lab.booted.watchdog import Watchdog
@@ -178,10 +179,9 @@ def test_an_upgrade_restarts_nothing_and_loses_nothing(packages, build_release, 
         release = maintain.replace(" on", " off")
         site.shell("hake", printed("Upgrade each node", release).replace("NAME", "shop"))
 
-        def is_complete():
-            return "held back" not in site.shell("hake", printed("After the last node", "totemctl cluster status"))
-
-        site.wait("no program holds the cluster version back", is_complete)
+        # This is the oldest release among the running daemons, stores and runners, and the witness.
+        complete = re.escape(f"cluster version {CURRENT}") + "$"
+        site.wait_for_output("hake", printed("After the last node", "totemctl cluster status"), complete)
         status = printed("After the last node", "totemctl service status NAME")
         for service in PROGRAMS:
             site.wait_for_output("ling", status.replace("NAME", service), r"^ *Takeover: +automatic")
