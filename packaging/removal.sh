@@ -13,6 +13,7 @@ firewall_state=/var/lib/totemd-firewall
 firewall_units="totemd-firewall-boot.service totemd-firewall.timer totemd-firewall.service"
 firewall_link=$unit_settings/sysinit.target.wants/totemd-firewall-boot.service
 stopped_by_removal=/var/lib/totemd.stopped
+mount_table=/proc/self/mountinfo
 newline='
 '
 
@@ -57,8 +58,9 @@ has_package() {
     esac
 }
 
+# The table may be on a disk that is not mounted now, but will be at the next boot.
 has_firewall() {
-    [ -e "$firewall_state/table.nft" ]
+    [ -e "$firewall_state/table.nft" ] || [ -h "$firewall_link" ]
 }
 
 # unit_property UNIT NAME
@@ -261,10 +263,10 @@ explain_removal() {
     [ -n "$guarded" ] || has_firewall || return 0
     echo "totemd: removing totemd does not take this host out of its cluster. Until a purge, also after a reboot:"
     [ -z "$guarded" ] || printf '  these units cannot start here, because another node may run them: %s\n' "$guarded"
-    if has_firewall && [ -s "$3/totemd-firewall-boot.service" ]; then
+    if [ -e "$firewall_state/table.nft" ] && [ -s "$3/totemd-firewall-boot.service" ]; then
         echo "  the cluster's last firewall stays in force"
     elif has_firewall; then
-        echo "The cluster's firewall will not be loaded at the next boot, because its unit is missing from $3."
+        echo "The cluster's firewall will not be loaded at the next boot, unless it has its unit in $3 and its table in $firewall_state."
     fi
     for record in "$runner_files"/*.resources; do
         [ -e "$record" ] || continue
@@ -350,14 +352,6 @@ has_mount_below() {
     esac
 }
 
-# Any other directory that the administrator has chosen, such as /srv or /usr/local, may also hold other data.
-is_named_after_totemd() {
-    case $(basename -- "$1") in
-    *totemd*) ;;
-    *) false ;;
-    esac
-}
-
 # empty_directory PATH NAME: PATH has no links in it, and NAME is the directory as the administrator knows it.
 empty_directory() (
     for entry in "$1"/* "$1"/.[!.]* "$1"/..?*; do
@@ -375,21 +369,21 @@ empty_directory() (
     done
 )
 
-# delete_directories PATH...: never fails, and says what it keeps. A mount point and a link's target are only emptied.
+# delete_directories PATH...: never fails, and says what it keeps. A mount point is only emptied.
 delete_directories() (
     # The kernel writes a space as \040, which is \0040 for printf. The dot keeps the last newline.
-    mount_points=$(printf '\n%b\n.' "$(cut -d ' ' -f 5 /proc/self/mountinfo 2>/dev/null | sed 's/\\/\\0/g')")
+    mount_points=$(printf '\n%b\n.' "$(cut -d ' ' -f 5 "$mount_table" 2>/dev/null | sed 's/\\/\\0/g')")
     for directory in "$@"; do
         directory=${directory%/}
         target=$(readlink --canonicalize-missing -- "$directory") || target=$directory
         if [ ! -e "$directory" ] && [ ! -h "$directory" ]; then
             continue
-        elif [ ! -r /proc/self/mountinfo ]; then
+        elif [ ! -r "$mount_table" ]; then
             echo "totemd: keeping $directory: /proc is not mounted, so other file systems below it would go unnoticed"
-        elif [ -h "$directory" ] && [ ! -d "$target" ]; then
-            echo "totemd: keeping the link $directory: there is no directory $target. Is its disk mounted?"
-        elif [ -h "$directory" ] && ! is_named_after_totemd "$target"; then
-            echo "totemd: keeping $target, to which $directory links: delete it if nothing else is stored there"
+        elif [ -h "$directory" ]; then
+            # Whatever its name, the target may also hold backups, guests, or the state that a removal must keep.
+            printf 'totemd: keeping %s, the target of the link %s: delete it if nothing else is stored there\n' "$target" "$directory"
+            rm -f -- "$directory" || true
         elif [ ! -d "$directory" ]; then
             rm -f -- "$directory" || true
         else
@@ -404,7 +398,7 @@ release_firewall() {
         ! runs "$unit" || systemctl stop "$unit"
     done
     # In a chroot, the table would be the host's.
-    if { [ -d "$firewall_state" ] || [ -h "$firewall_link" ]; } && booted && nft delete table inet totemd 2>/dev/null; then
+    if { [ -d "$firewall_state" ] || has_firewall; } && booted && nft delete table inet totemd 2>/dev/null; then
         echo "totemd: the cluster's firewall no longer protects this host."
     fi
     rm -f "$firewall_link" /run/systemd/system/nftables.service.d/zz-totemd.conf "$firewall_state.left"

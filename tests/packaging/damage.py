@@ -32,7 +32,7 @@ SHAPES = {
     "mount point": "disk $place; own $place; foreign $place/lost+found",
     "bind mount": "own $other; mount --mkdir --bind $other $place",
     "read-only": "disk $place; spared $place; mount -o remount,ro $place",
-    "link to a disk": "disk $other; own $other/totemd; foreign $other/beside; ln -s $other/totemd $place",
+    "link to a disk": "disk $other; spared $other/totemd; ln -s $other/totemd $place",
     "link to a shared directory": "spared $other; ln -s $other $place",
     "link to an absent disk": "ln -s $other/totemd $place",
     "disks below": r"""
@@ -44,7 +44,7 @@ SHAPES = {
         mount --mkdir --bind $place.source $place/.bound; mount --bind $place.source/data $place/file""",
     "a disk below a mount point": "disk $place; own $place; disk $place/below; spared $place/below",
     "a disk below a link": """
-        own $other/totemd; disk $other/totemd/below; spared $other/totemd/below; ln -s $other/totemd $place""",
+        spared $other/totemd; disk $other/totemd/below; spared $other/totemd/below; ln -s $other/totemd $place""",
 }
 """What a directory of totemd may be. $place is its path, and $other an unused path on another disk."""
 

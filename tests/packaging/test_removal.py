@@ -53,7 +53,7 @@ def call(tmp_path, monkeypatch):
     monkeypatch.setattr(host_files, "UNITS", tmp_path)
     for unit, service in SERVICES.items():
         host_files.update(host_files.guard_path(unit), host_files.guard_text(service, unit, watched=True))
-    paths = "unit_settings=$PWD runner_files=$PWD firewall_state=$PWD libvirt_hook=$PWD/hook"
+    paths = "unit_settings=$PWD runner_files=$PWD firewall_state=$PWD firewall_link=$PWD/link libvirt_hook=$PWD/hook"
     return lambda command: shell(tmp_path, f". '{LIBRARY}'\n{paths}\n{SYSTEMCTL}\n{command}")
 
 
@@ -138,6 +138,21 @@ def test_apt_refuses_a_release_that_ignores_named_payloads(tmp_path, version, pa
     assert done.returncode == is_refused
 
 
+@pytest.mark.parametrize("program", [None, ""], ids=["missing", "empty"])
+def test_apt_refuses_the_downgrade_of_a_running_store_without_totemctl(tmp_path, program):
+    hook = write_hook(tmp_path, LIBRARY.read_text() + UNIT_STATES + "dpkg() { false; }\n")
+    (tmp_path / "totemd-files.state").write_text("active")
+    for tool in ("cat", "grep", "ls", "timeout", "dirname"):
+        (tmp_path / tool).symlink_to(shutil.which(tool))
+    if program is not None:
+        (tmp_path / "totemctl").touch(0o755)
+    plan = "VERSION 2\n\ntotemd 0.6.0 > 0.5.0 /root/totemd.deb\n"
+    environment = {"PATH": str(tmp_path)}
+    done = subprocess.run([hook], input=plan, text=True, cwd=tmp_path, env=environment, capture_output=True)
+    assert done.returncode == 1
+    assert "cannot read the services" in done.stderr
+
+
 def test_apt_obeys_the_hook_but_works_without_it(tmp_path):
     settings = (LIBRARY.with_name("deb") / "apt/apt.conf").read_text().replace("/usr/share/totemd/apt", str(tmp_path))
     command = re.search('Pre-Install-Pkgs { "(.*)"', settings)[1]
@@ -191,6 +206,53 @@ def test_a_removal_says_what_stays(call, tmp_path):
     said = call("explain_removal build purge .")
     assert "last firewall stays" in said
     assert "Service db may still run here" in said
+
+
+def test_a_removal_keeps_the_firewall_whose_disk_is_not_mounted(call, tmp_path):
+    unit = tmp_path / node.BOOT_UNIT
+    unit.write_text("[Unit]")
+    (tmp_path / "link").symlink_to(unit)
+    call(f"save_firewall_units . && rm {unit} && restore_firewall_units .")
+    assert unit.exists()
+    assert "will not be loaded" in call("explain_removal build purge .")
+
+
+@pytest.mark.parametrize(
+    ("mounted", "left"),
+    [
+        ("totemd-guard totemd-files", ""),
+        ("totemd-guard", ""),
+        ("/dev/sdb1", "/dev/sdb1"),
+        ("/dev/sdb1 totemd-files", "/dev/sdb1"),
+        ("totemd-guard /dev/sdb1", "totemd-guard /dev/sdb1"),
+    ],
+)
+def test_a_removal_unmounts_only_the_shared_files_and_their_guard(call, tmp_path, mounted, left):
+    (tmp_path / "mounted").write_text(mounted.replace(" ", "\n") + "\n")
+    tools = "findmnt() { cat mounted; }; umount() { sed -i '$d' mounted; }; chattr() { echo unprotected; }"
+    said = call(f"{UNIT_STATES}\n{tools}\nrelease_mount_point")
+    assert (tmp_path / "mounted").read_text().split() == left.split()
+    assert bool(said) == (not left)
+
+
+def test_a_link_is_deleted_but_never_followed(call, tmp_path):
+    backup = tmp_path / "totemd/backup"
+    host_files.update(backup, "")
+    (tmp_path / "state").symlink_to("totemd")
+    assert str(backup.parent) in call("delete_directories $PWD/state/")
+    assert backup.exists()
+    assert not (tmp_path / "state").is_symlink()
+
+
+def test_a_mount_is_spared_also_if_a_parent_of_the_directory_is_a_link(call, tmp_path):
+    state = tmp_path / "disk/state"
+    (state / "deep/disk 1").mkdir(parents=True)
+    for file in ("own", "deep/own", "deep/disk 1/foreign"):
+        (state / file).touch()
+    (tmp_path / "var").symlink_to("disk")
+    (tmp_path / "mounts").write_text(f"30 20 8:1 /data {state}/deep/disk\\0401 rw - ext4 /dev/sda1 rw\n")
+    assert "var/state/deep/disk 1" in call("mount_table=mounts; delete_directories $PWD/var/state")
+    assert [path.name for path in state.rglob("*") if path.is_file()] == ["foreign"]
 
 
 def test_a_purge_keeps_only_the_users_of_a_disk_blocked(call, tmp_path):

@@ -25,7 +25,7 @@ from totemd.firewall.status import Report, Shared, read_shared
 from totemd.firewall.traffic import Traffic, traffic_of
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.configuration import DEFAULT_FILE, read_text
-from totemd.host.state import replace_file
+from totemd.host.state import replace_file, temporary_of
 from totemd.record import record, replace
 
 # The units and packaging/removal.sh name these paths too.
@@ -239,10 +239,11 @@ def _disarm() -> None:
     if nftables_unit.DROP_IN.exists():
         nftables_unit.DROP_IN.unlink()
         _output("systemctl", "daemon-reload")
-    # Only the files are ours: STATE may be a mount point, or have one below it.
-    for path in STATE.glob("*"):
-        with suppress(OSError):
-            path.unlink()
+    # STATE may be a mount point or a link, with files of others in it.
+    for path in (SCRIPT, LAST_GOOD, FACTS, WRAPPER, WRAP, FALLBACK):
+        for file in (path, temporary_of(path)):
+            with suppress(OSError):
+                file.unlink()
     with suppress(OSError):
         STATE.rmdir()
     UNLOADED.unlink(missing_ok=True)

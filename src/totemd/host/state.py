@@ -150,10 +150,15 @@ def read_file(file: Path, size_max: int) -> bytes | None:
     return data
 
 
+def temporary_of(file: Path) -> Path:
+    """Return where `replace_file` writes first. A crash can leave that file behind."""
+    # Use a hidden name, because administrators use corosync.conf.new for their own drafts.
+    return file.with_name(f".{file.name}.new")
+
+
 def replace_file(file: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
     """Replace a file's content atomically and durably. Raises MachineError."""
-    # Use a hidden name, because administrators use corosync.conf.new for their own drafts.
-    temporary = file.with_name(f".{file.name}.new")
+    temporary = temporary_of(file)
     try:
         # An existing file is either left from a crash, or a symbolic link planted by someone with write access.
         temporary.unlink(missing_ok=True)
