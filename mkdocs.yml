@@ -5,7 +5,7 @@ site_dir: build/site
 # Plain .html links, so that the site works from the file system too.
 use_directory_urls: false
 exclude_docs: |
-  site_hooks.py
+  site_*.py
   __pycache__/
 
 theme:

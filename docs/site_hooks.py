@@ -4,7 +4,6 @@ The pages link to files outside docs/ by their paths in the repository, so that 
 checkout. These hooks copy such files into the site and rewrite the links to match.
 """
 
-import json
 import os
 import re
 from pathlib import Path
@@ -12,8 +11,9 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
+from site_redirects import as_html, redirect
 
-from totemd.web.manual import RENAMED, former_pages
+from totemd.web.manual import former_pages
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -26,16 +26,6 @@ COPIED = [
 ]
 # A fenced code block, which is left alone, or a link.
 LINK = re.compile(r"^```.*?^```$|\[(?P<text>[^\[\]]*)\]\((?P<path>[^)\s#:]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
-# Only the browser knows the anchor that was asked for.
-REDIRECT = """\
-<!DOCTYPE html>
-<html lang="en">
-<meta charset="utf-8">
-<title>Moved</title>
-<script>location.replace({addresses}[location.hash] ?? "{page}" + location.hash)</script>
-<p>This page has <a href="{start}">moved</a>.</p>
-</html>
-"""
 
 
 def site_path(source: Path) -> str:
@@ -66,17 +56,6 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     files.append(File.generated(config, "examples.md", content="\n".join(["# Examples\n", *sections])))
     for former, page in former_pages().items():
         files.append(File.generated(config, as_html(former), content=redirect(former, page)))
-
-
-def as_html(address: str) -> str:
-    """Convert an address like "health.md#quorum" into that of the built page."""
-    return address.replace(".md", ".html")
-
-
-def redirect(former: str, page: str) -> str:
-    """Return the HTML that sends the readers of a former page, and of each of its headings, on to `page`."""
-    addresses = {old.removeprefix(former): as_html(new) for old, new in RENAMED.items() if old.startswith(former)}
-    return REDIRECT.format(addresses=json.dumps(addresses), page=as_html(page), start=addresses[""])
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:

@@ -91,12 +91,9 @@ def test_a_bookmark_of_a_former_page_shows_the_merged_one():
     assert context["name"] == "locks"
 
 
-# Only the extra `dev` has MkDocs.
-@pytest.mark.slow
-@pytest.mark.gate
 def test_the_site_redirects_a_former_page_and_its_headings():
-    hooks = runpy.run_path(str(ROOT / "docs/site_hooks.py"))
-    html = hooks["redirect"]("elections.md", "locks.md")
+    redirects = runpy.run_path(str(ROOT / "docs/site_redirects.py"))
+    html = redirects["redirect"]("elections.md", "locks.md")
     addresses, page = re.search(r'location\.replace\((.*)\[location\.hash\] \?\? "(.*)" \+', html).groups()
     assert json.loads(addresses) == {
         "": "locks.html#leader-election",
