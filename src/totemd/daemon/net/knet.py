@@ -69,11 +69,11 @@ def _read_key(path: Path) -> bytes:
             f"the ring is encrypted, but there is no key file {path}; "
             "copy it from another node or, for a new cluster, create it with corosync-keygen"
         ) from None
-    except PermissionError as error:
+    except PermissionError as refusal:
         raise MachineError(
-            f"cannot read the key file {path}: {error.strerror}; only root and the daemon's user may read it: retry "
+            f"cannot read the key file {path}: {refusal.strerror}; only root and the daemon's user may read it: retry "
             "as one of them"
-        ) from error
+        ) from refusal
     except OSError as error:
         raise MachineError(
             f"cannot read the key file {path}: {error.strerror}; "
