@@ -26,7 +26,7 @@ COUNTS = {
     "Last-Event-ID", "allow", "at_ns", "check_failures", "count", "entries", "file_bytes", "if_version", "jobs",
     "limit", "link", "mcast_port", "mode", "node", "node_id", "nodeid", "number", "old_version", "port", "prefer",
     "seed", "seeds", "since", "to", "token", "tokens_above", "total_bytes", "until", "uses", "value", "version",
-    "votes", "memory_mib", "migration_bandwidth_mbit", "depth",
+    "votes", "memory_mib", "migration_bandwidth_mbit", "depth", "lines",
 }  # fmt: skip
 ABOUT_TIME = re.compile(r"seconds|timeout|interval|duration|^time$|\bttl\b|\bwait\b|_m?s$", re.IGNORECASE)
 

@@ -80,11 +80,27 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     made._logger.close()
 
 
-def open_sockets() -> int:
-    """Count this process's sockets and epoll descriptors, after collecting earlier tests' garbage."""
+def open_sockets() -> set[tuple[str, str]]:
+    """Return this process's sockets and epoll descriptors, after collecting earlier tests' garbage."""
     gc.collect()
-    names = [os.readlink(entry.path) for entry in os.scandir("/proc/self/fd") if os.path.lexists(entry.path)]
-    return sum(name.startswith(("socket:", "anon_inode:")) for name in names)
+    found = set()
+    for entry in os.scandir("/proc/self/fd"):
+        with suppress(FileNotFoundError):
+            found.add((entry.name, os.readlink(entry.path)))
+    return {(number, name) for number, name in found if name.startswith(("socket:", "anon_inode:"))}
+
+
+async def leaked_since(before: set[tuple[str, str]]) -> set[tuple[str, str]]:
+    """Return the descriptors that are new, and stay open.
+
+    Other threads open sockets briefly, as when an earlier test's client tries to release a lock.
+    """
+    new = open_sockets() - before
+    with trio.move_on_after(WAIT_S):
+        while new:
+            await trio.sleep(0.05)
+            new &= open_sockets()
+    return new
 
 
 async def operational(daemon: Daemon) -> None:
@@ -138,11 +154,7 @@ async def test_signal_stops_the_daemon_and_leaks_nothing(
     running = await start(world, nursery)
     signal.raise_signal(number)
     assert await running.wait() == 0
-    # An earlier test's client may still try to connect, to release a lock. A leak does not go away.
-    with trio.move_on_after(WAIT_S):
-        while open_sockets() > before:
-            await trio.sleep(0.05)
-    assert open_sockets() <= before
+    assert not await leaked_since(before)
     assert os.listdir(world.path / "run") == []
     assert f"stopping: received {number.name}" in world.log()
 
@@ -328,7 +340,8 @@ async def test_second_daemon_is_refused_before_it_touches_anything(world: World,
     with trio.fail_after(WAIT_S):
         while running.daemon._held.writing:
             await trio.sleep(0.01)
-    before = (world.path / "state" / "ringid_1").stat().st_mtime_ns, open_sockets()
+    written_at = (world.path / "state" / "ringid_1").stat().st_mtime_ns
+    before = open_sockets()
     with pytest.raises(MachineError, match="another totemd serves"):
         world.make()
     with pytest.raises(MachineError, match="already in use"):
@@ -340,7 +353,8 @@ async def test_second_daemon_is_refused_before_it_touches_anything(world: World,
             read_configuration=world.read,
         )
     assert os.listdir(world.path / "other") == []
-    assert ((world.path / "state" / "ringid_1").stat().st_mtime_ns, open_sockets()) == before
+    assert (world.path / "state" / "ringid_1").stat().st_mtime_ns == written_at
+    assert not await leaked_since(before)
     signal.raise_signal(signal.SIGTERM)
     assert await running.wait() == 0
 
