@@ -21,7 +21,7 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.sources.scheduler import Scheduler
-from totemd.ha.runner.supervisors import commands, engines, guards, survey, watch
+from totemd.ha.runner.supervisors import commands, engines, guards, podman_store, survey, watch
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.confirmation import Start
 from totemd.ha.runner.supervisors.preview import Preview
@@ -178,7 +178,8 @@ def host(tmp_path, monkeypatch):
     host = Host(tmp_path)
     for module, names in (
         (host_files, "RUN UNITS CLAIMS LIBVIRT_HOOK"),
-        (engines, "DOCKER_PID LIBVIRT_RUN LIBVIRT_SAVES"),
+        (engines, "DOCKER_PID LIBVIRT_RUN LIBVIRT_SAVES LIBVIRT_AUTOSTART"),
+        (podman_store, "SETTINGS DEFAULT_SETTINGS GRAPH_ROOT RUN_ROOT RUNC CRUN"),
     ):
         for name in names.split():
             monkeypatch.setattr(module, name, tmp_path / getattr(module, name).relative_to("/"))
