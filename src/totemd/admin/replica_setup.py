@@ -50,7 +50,9 @@ def start_hint(config: str | Path) -> str:
     return "" if is_served else START
 
 
-def begin(config: str | Path, state: Path = Path(STATE), node_state: Path = Path(DEFAULT_STATE_DIR)) -> str:
+def begin(
+    config: str | Path, state: Path = Path(STATE), node_state: Path = Path(DEFAULT_STATE_DIR), *, resumed: bool = False
+) -> str:
     """Enable totemd-files on a node that has just created or joined a cluster, if systemd manages that service.
 
     A database left over from another cluster is moved aside first. Return an error message, or "". An error does not
@@ -60,9 +62,11 @@ def begin(config: str | Path, state: Path = Path(STATE), node_state: Path = Path
         return ""
     if container.in_image():
         state = container.STORE.state_dir(node_state)
-        # A join that is repeated in a second container finds the replica of the running node.
         if _is_in_use(state):
-            return ""
+            # A join that is resumed in a second container finds the replica of the running node.
+            if resumed:
+                return ""
+            return f"a store runs on a previous cluster's shared files: stop it, and move {state}/files.sqlite* aside"
     else:
         # A service runner would mistake the new cluster's files for a later state of the old ones.
         stop_runner()

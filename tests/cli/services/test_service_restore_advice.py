@@ -61,7 +61,7 @@ def test_the_advised_commands_make_the_service_run(site, monkeypatch, case):
         writes = {POLICY: Policy(maintenance=all_frozen, drained=nodeids), f"{DEFINITIONS}/web": definition}
         Access(session.daemon, session.store).write(lambda _: writes)
         retry_until("the nodes report", lambda: len(view().placement("web").sightings.fitness) == len(site.hosts))
-        found, began = outcome.Outcome(session, TIMEOUT_S, has_systemd=True), time.monotonic()
+        found, began = outcome.Outcome(session, TIMEOUT_S, is_supervised=True), time.monotonic()
         found.check(had_firewall=False)
         assert time.monotonic() - began < TIMEOUT_S
         advice = " ".join([*found.notes, *(one.remedy for one in found.problems)])

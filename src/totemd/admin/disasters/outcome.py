@@ -52,9 +52,9 @@ class Problem:
 class Outcome:
     """The state of a restored cluster, once `check` has run."""
 
-    def __init__(self, session: Session, timeout_s: float, *, has_systemd: bool) -> None:
-        """Without systemd, nothing starts by itself, so there is nothing to wait for."""
-        self._session, self._timeout_s = session, timeout_s if has_systemd else 0.0
+    def __init__(self, session: Session, timeout_s: float, *, is_supervised: bool) -> None:
+        """Without systemd or the image's entry point, nothing starts by itself, so there is nothing to wait for."""
+        self._session, self._timeout_s = session, timeout_s if is_supervised else 0.0
         self.problems: list[Problem] = []
         self.notes: list[str] = []
         self.services_not_running: dict[str, str] = {}

@@ -127,8 +127,8 @@ def restore(arguments: Namespace) -> int:
         with report_interrupt(arguments, lambda: "run the same command again to complete the restore"):
             if plan := _prepare(arguments, operation, manifest):
                 operation.write_node(plan, with_tokens=not arguments.without_tokens)
-            has_systemd = operation.start()
-            if not has_systemd and not operation.has_node:
+            is_supervised = operation.start()
+            if not is_supervised and not operation.has_node:
                 text = (
                     f"{about}\nThe restore is not complete. Start both daemons, then run this command again:\n"
                     f"  {node_files.start_hint()}\n  {replica_setup.start_hint(node_files.config)}"
@@ -147,7 +147,7 @@ def restore(arguments: Namespace) -> int:
     text = "\n".join([about, *advice])
     unchecked = "the restore is complete, but not checked: see `totemctl health` and `totemctl firewall status`"
     with local_session(arguments) as session, report_interrupt(arguments, lambda: unchecked):
-        outcome = Outcome(session, arguments.timeout, has_systemd=has_systemd)
+        outcome = Outcome(session, arguments.timeout, is_supervised=is_supervised)
         outcome.check(had_firewall=operation.had_firewall)
     problems = [f"{one.text}\n  To mend it: {suited(one.remedy)}." for one in outcome.problems]
     facts |= {"services_not_running": outcome.services_not_running, "problems": outcome.problems}

@@ -87,7 +87,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
             aside = _put_aside(arguments, files) if replaces else None
             files.begin_joining(identity, ticket.cluster)
         finish = _join_in_time(attempt, deadline)
-        hint = _start(arguments, files)
+        hint = _start(arguments, files, resumed=begun)
     if hint is not None:
         text = f"This host is {name_and_id(finish.nodeid, name)} of {ticket.cluster}. "
         text += "It can vote once it joins the ring.\n"
@@ -343,12 +343,12 @@ class _Attempt:
         self.files.write_joined(reservation.record, text, keys)
 
 
-def _start(arguments: Namespace, files: NodeFiles) -> str | None:
+def _start(arguments: Namespace, files: NodeFiles, *, resumed: bool = False) -> str | None:
     """Start the daemon on the newly joined host, and return None. Raise JoinFailed if systemctl fails.
 
     If the user has to start the daemon (--no-start, or no systemd unit), return the shell command for that instead.
     """
-    if problem := replica_setup.begin(files.config, node_state=files.state_dir):
+    if problem := replica_setup.begin(files.config, node_state=files.state_dir, resumed=resumed):
         progress(arguments, problem)
     if arguments.start is not None or (has_unit() and not arguments.no_start):
         progress(arguments, "starting the daemon")
