@@ -128,3 +128,25 @@ def test_a_restarted_member_does_not_bring_a_quarantined_node_back(restarted):
     others = [event for event in events(world, Configured, began) if event.node not in (restarted, 5)]
     assert not [event for event in others if 5 in event.members]
     assert seconds_to_return(world) < 10 + LONG_PROBATION_S
+
+
+@pytest.mark.parametrize("delay_s", [0.5, 0.85])
+@pytest.mark.parametrize("count", [3, 5])
+def test_late_members_keep_a_node_out_until_its_delay_ends(count, delay_s):
+    """[QUAR-7] They call no path slow, and would otherwise readmit a node that stalls their ring."""
+    world = detector_world.formed(count)
+    world.impairments.apply("delay", count, world.now, delay_s, delay_s, 0)
+    assert world.run(30, lambda: went_on_without(world, count))
+    healthy = [life.node.ring.core.membership for life in world.living if life.nodeid != count]
+
+    def run_late(seconds, until):
+        for _ in range(seconds):
+            for life in world.living:
+                life.node.ring.core.detector.back_off(life.node.now, for_peer=False)
+            if world.run(1, until):
+                return True
+        return False
+
+    assert not run_late(20, lambda: any(count in membership.proc for membership in healthy))
+    world.impairments.apply("cure", count, world.now)
+    assert run_late(20, world.whole)

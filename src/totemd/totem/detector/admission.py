@@ -202,7 +202,9 @@ def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
         if peer_report is None:
             clean = False
         elif strict:
-            clean = condition is Condition.GOOD and peer_report.condition == Condition.GOOD
+            # A late daemon calls no path slow, but its ring would stall at this round-trip time all the same.
+            is_prompt = link.round_trip_s <= timing.slow_lap_s
+            clean = is_prompt and condition is Condition.GOOD and peer_report.condition == Condition.GOOD
         else:
             clean = condition not in _BROKEN and peer_report.condition not in _BROKEN
         case.clean_since = min(case.clean_since, now) if clean else inf
