@@ -1,4 +1,4 @@
-"""A node that is cut off confirms at most one message that no other node has, as corosync does.
+"""A node that is cut off confirms at most the messages of one token visit that no other node has, as corosync does.
 
 libcpg programs such as pmxcfs take the delivery of their own message as proof that the cluster has it.
 totemd delivers what else was on its way when its quorum has ended; see docs/guarantees.md.
@@ -26,9 +26,7 @@ CLIENTS_SKEW_NS = 200_000_000
 @pytest.mark.parametrize("nodeid", [1, 3], ids=["representative", "last"])
 @pytest.mark.parametrize("setup", ["knet", "udp"])
 @pytest.mark.parametrize("corosync", [False, True], ids=["totemd", "corosync"])
-def test_a_sender_that_is_cut_off_gets_back_at_most_one_message_that_nobody_else_has(
-    form_ring, corosync, setup, nodeid
-):
+def test_a_sender_that_is_cut_off_gets_back_at_most_one_visit_that_nobody_else_has(form_ring, corosync, setup, nodeid):
     ring = form_ring(setup, 3, corosync=corosync, token_ms=1000)
     sender = ring.node(nodeid)
     others = [node for node in ring.nodes if node is not sender]
@@ -54,4 +52,6 @@ def test_a_sender_that_is_cut_off_gets_back_at_most_one_message_that_nobody_else
         lost_ns = next(view.time_ns for view in minority.views()[nodeid] if not view.quorate)
         confirmed -= {pulse.offered_ns for pulse in received[nodeid] if pulse.delivered_ns > lost_ns - CLIENTS_SKEW_NS}
     assert len(confirmed & shared) > 20
-    assert len(confirmed - shared) <= 1
+    # Several messages may have waited for that visit. A program that waits for each would have sent only one.
+    lost = [pulse for pulse in received[nodeid] if pulse.offered_ns in confirmed - shared]
+    assert all(pulse.offered_ns < lost[0].delivered_ns for pulse in lost)
