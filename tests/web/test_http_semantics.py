@@ -416,6 +416,20 @@ def test_the_tag_of_a_service_changes_with_its_state(cluster):
     api("POST", f"{path}/start", If_Match=tag)
 
 
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_rename_needs_the_current_tag(cluster, is_stopped):
+    api, path = cluster.api, "/services/web"
+    stale = api("GET", path).headers["ETag"]
+    api("POST", f"{path}/stop")
+    if not is_stopped:
+        api("POST", f"{path}/start")
+    api("POST", f"{path}/rename", {"new_name": "site"}, If_Match=stale, status=412)
+    api("POST", f"{path}/rename", {"new_name": "site"}, If_Match=api("GET", path).headers["ETag"])
+    api("GET", path, status=404)
+    api("POST", "/services/site/rename", {"new_name": "web"})
+    api("POST", f"{path}/start")
+
+
 def test_a_mode_applies_to_an_existing_file(cluster):
     with open_files(cluster.stores[0].socket) as files:
         for query, mode in (("", 0o644), ("?mode=600", 0o600), ("", 0o600), ("?mode=666", 0o666)):

@@ -62,8 +62,8 @@ class Access:
         self, daemon: BlockingClient, files: Files, *, logs: bool = False, previous: Snapshot | None = None
     ) -> None:
         """`previous` saves the parsing of the files that have not changed since."""
-        self.precondition: Callable[[View], None] = lambda _: None
-        """Sees each view on which a change is based, and may raise Refused."""
+        self.preconditions: list[Callable[[View], None]] = []
+        """Each sees every view on which a change is based, and may raise Refused."""
         self.review: Callable[[View, Writes], None] = lambda view, writes: None
         """Sees the files that are about to be written, and may raise Refused."""
         self.written: dict[str, int] = {}
@@ -192,7 +192,8 @@ class Access:
         self.check_daemon()
         self.files.barrier()
         view = self.view()
-        self.precondition(view)
+        for precondition in self.preconditions:
+            precondition(view)
         return view
 
     def rehearse(self, decide: Callable[[View], Writes]) -> bool:

@@ -124,8 +124,8 @@ class Admin:
             self._access.review = own_shell.check_writes
 
     def require(self, precondition: Callable[[View], None]) -> None:
-        """Make later changes depend on `precondition`, which raises Refused. Its check is atomic with the change."""
-        self._access.precondition = precondition
+        """Make later changes also depend on `precondition`, which raises Refused. It is atomic with the change."""
+        self._access.preconditions.append(precondition)
 
     def written_version(self, name: str) -> int:
         """Return the version that this client last gave the definition of a service, or 0 if it has not written it."""
