@@ -30,6 +30,8 @@ LIMITS = {
     # The order in which the hosts boot decides how much the sequencer receives: 2700 to 5000 packets.
     "cold": Limits(growth=7, byte_growth=9.5, packets=2000, busiest=5500),
 }
+# All hosts' reports arrive at once. If that uses up the sequencer's quota, every member sends up to three heartbeats.
+SCARCE_LIMITS = LIMITS | {"health": Limits(growth=8, byte_growth=18, packets=250, busiest=650)}
 
 
 @pytest.mark.parametrize("cpu_share", [1.0, SCARCE_CPU], ids=["ample", "scarce"])
@@ -41,7 +43,7 @@ def test_costs_per_host_from_4_to_32_nodes(cpu_share):
         small = cost_in(small_cluster)
         large = cost_in(large_cluster)
         print(f"{name}, 4 nodes: {small}\n{name}, 32 nodes: {large}")
-        limits = LIMITS[name]
+        limits = (LIMITS if cpu_share == 1 else SCARCE_LIMITS)[name]
         assert small.packets > 0
         for figure in ("packets", "flushes", "cpu_s"):
             if getattr(large, figure) > limits.growth * getattr(small, figure):
