@@ -1,11 +1,15 @@
 """Parts that pass between services in one `service apply`, and the digest of a plan."""
 
+from unittest.mock import Mock
+
 import pytest
 from test_ha_service_file import DB, WEB, Cluster
 
 from totemd.client.errors import ConnectionLost, Refused
+from totemd.ha.admin.access import Access
 from totemd.ha.admin.applying import submit_file
 from totemd.ha.admin.file_plan import FileProposal
+from totemd.ha.admin.operations import Admin
 from totemd.ha.admin.renaming import Renaming
 from totemd.ha.admin.requests import stop_request
 from totemd.ha.core.model.inquiries import Assessment
@@ -299,3 +303,15 @@ def test_a_rename_overwrites_no_concurrent_change(cluster, name, values):
     with pytest.raises(Refused) as caught:
         renaming.check_current(cluster.view())
     assert caught.value.code == "conflict"
+
+
+@pytest.mark.parametrize("failing", [0, 1])
+def test_each_precondition_can_refuse_a_change(cluster, monkeypatch, failing):
+    """The API requires its If-Match, and a rename adds a precondition of its own."""
+    monkeypatch.setattr(Access, "check_daemon", lambda _: None)
+    monkeypatch.setattr(Access, "view", lambda _: cluster.view())
+    admin = Admin(None, Mock(spec=["barrier"]))
+    for number in range(2):
+        admin.require(Mock(side_effect=Refused("conflict", "it does not hold") if number == failing else None))
+    with pytest.raises(Refused, match="it does not hold"):
+        admin.stop("web")

@@ -430,6 +430,18 @@ def test_a_rename_needs_the_current_tag(cluster, is_stopped):
     api("POST", f"{path}/start")
 
 
+def test_parallel_renames_report_no_unfinished_handover(cluster, ask):
+    def rename(_):
+        headers = [("Content-Type", "application/json")]
+        return ask("POST", f"{V1}/services/web/rename", headers, {"new_name": "site"}).status
+
+    with ThreadPoolExecutor(2) as pool:
+        statuses = sorted(pool.map(rename, range(2)))
+    cluster.api("POST", "/services/site/rename", {"new_name": "web"})
+    # A request that arrives after the other has finished finds no such service.
+    assert statuses in ([200, 200], [200, 404])
+
+
 def test_a_mode_applies_to_an_existing_file(cluster):
     with open_files(cluster.stores[0].socket) as files:
         for query, mode in (("", 0o644), ("?mode=600", 0o600), ("", 0o600), ("?mode=666", 0o666)):

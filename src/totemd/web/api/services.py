@@ -11,7 +11,7 @@ import trio
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import asdict
 
-from totemd.admin import catalogue, services
+from totemd.admin import catalogue, service_files, services
 from totemd.admin import operation as admin
 from totemd.admin.services import WAIT_S, Risk, ServiceChange
 from totemd.admin.session import Session
@@ -148,7 +148,7 @@ async def _conditionally(
 
         def precondition(view: View) -> None:
             nonlocal version
-            if operation is not services.remove_service:
+            if operation not in (services.remove_service, service_files.rename_service):
                 check(view, name)
             version = _version(view, name)
             # An operation may go on from its own write, as a removal does after the stop.
