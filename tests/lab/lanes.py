@@ -81,7 +81,11 @@ def set_priority(item: pytest.Item) -> None:
     Done only as root, because other users could not raise the priority again.
     """
     if is_worker(item.config) and os.geteuid() == 0:
-        os.setpriority(os.PRIO_PROCESS, 0, min(19, PRIORITY + lane_of(item.path).value))
+        lane = lane_of(item.path)
+        # At the lowest priority, a real-time test among computing ones would miss its deadlines.
+        if lane is Lane.COMPUTING and markers.is_realtime(markers.of_test(item)):
+            lane = Lane.DAEMONS
+        os.setpriority(os.PRIO_PROCESS, 0, min(19, PRIORITY + lane.value))
 
 
 def next_unit(units: Iterable[str], worker: int, workers: int) -> str | None:
