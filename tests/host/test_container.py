@@ -202,14 +202,14 @@ def test_a_new_cluster_puts_an_old_replica_aside_but_not_a_running_one(tmp_path)
     probe = (
         "import sys; from pathlib import Path; from totemd.admin import replica_setup as setup;"
         "setup.container.Program.volume = Path(sys.argv[1]); "
-        "print(setup.begin('/etc/corosync/corosync.conf', resumed=sys.argv[2] == 'resumed'), end='')"
+        "print(setup.begin('/etc/corosync/corosync.conf', **dict.fromkeys(sys.argv[2:], True)), end='')"
     )
     with closing(sqlite3.connect(database, isolation_level=None)) as connection:
         connection.executescript("PRAGMA locking_mode = EXCLUSIVE; CREATE TABLE t (a)")
         # A process does not see its own locks.
         command = [sys.executable, "-c", probe, STORE.volume]
         assert subprocess.check_output([*command, "resumed"], text=True) == ""
-        assert "stop it" in subprocess.check_output([*command, "new"], text=True)
+        assert "stop it" in subprocess.check_output(command, text=True)
         assert database.exists()
     assert replica_setup.begin("/etc/corosync/corosync.conf", node_state=tmp_path / "node") == ""
     assert [path.parent.name[:10] for path in STORE.volume.rglob("files.sqlite")] == ["separated-"]

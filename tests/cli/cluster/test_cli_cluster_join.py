@@ -262,3 +262,17 @@ def test_a_failed_join_with_replace_restores_the_files(tmp_path: Path, capsys: p
     assert f"moving the previous cluster's files to {tmp_path}/state/separated-" in capsys.readouterr().err
     assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == before
     assert {path.name for path in (tmp_path / "state").iterdir()} == {"changes", "identity", "joining"}
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_only_a_resumed_join_accepts_a_running_store(tmp_path, monkeypatch, capsys, is_resumed):
+    monkeypatch.setenv("TOTEMD_IMAGE", "1")
+    monkeypatch.setattr(cluster_join.container.Program, "volume", tmp_path / "files")
+    monkeypatch.setattr(cluster_join.replica_setup, "_is_in_use", lambda state: True)
+    monkeypatch.setattr(cluster_join._Attempt, "run", lambda attempt: Finish(2, 300))
+    ticket = World().issue()
+    if is_resumed:
+        files_in(tmp_path, str(tmp_path / "k")).begin_joining(identity(2), ticket.cluster)
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), "--no-start", *where]) == 0
+    assert ("a store runs on a previous cluster's" in "".join(capsys.readouterr())) != is_resumed

@@ -1,7 +1,7 @@
 """A node that is cut off confirms at most the messages of one token visit that no other node has, as corosync does.
 
 libcpg programs such as pmxcfs take the delivery of their own message as proof that the cluster has it.
-totemd delivers what else was on its way when its quorum has ended; see docs/guarantees.md.
+See docs/guarantees.md.
 """
 
 import time
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.root, pytest.mark.corosync]
 
 INTERVAL_S = 0.005
 RUN_UP_S = 1.0
-"""Long enough for the sender to take over the ordering."""
+"""Long enough for the sender to become the sequencer, if such a ring wrongly had one."""
 CLIENTS_SKEW_NS = 200_000_000
 """Two clients learn of one event at different times."""
 

@@ -130,9 +130,10 @@ def test_a_restarted_member_does_not_bring_a_quarantined_node_back(restarted):
     assert seconds_to_return(world) < 10 + LONG_PROBATION_S
 
 
+@pytest.mark.parametrize("remaining_s", [0, 0.25])
 @pytest.mark.parametrize("delay_s", [0.5, 0.85])
 @pytest.mark.parametrize("count", [3, 5])
-def test_late_members_keep_a_node_out_until_its_delay_ends(count, delay_s):
+def test_late_members_keep_a_node_out_until_its_delay_ends(count, delay_s, remaining_s):
     """[QUAR-7] They call no path slow, and would otherwise readmit a node that stalls their ring."""
     world = detector_world.formed(count)
     world.impairments.apply("delay", count, world.now, delay_s, delay_s, 0)
@@ -149,4 +150,6 @@ def test_late_members_keep_a_node_out_until_its_delay_ends(count, delay_s):
 
     assert not run_late(20, lambda: any(count in membership.proc for membership in healthy))
     world.impairments.apply("cure", count, world.now)
-    assert run_late(20, world.whole)
+    # A round trip that is too long for punctual members is acceptable to late ones.
+    world.impairments.apply("delay", count, world.now, remaining_s, remaining_s, 0)
+    assert run_late(20, lambda: all(count in membership.memb for membership in healthy))
