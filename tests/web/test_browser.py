@@ -585,7 +585,7 @@ def test_a_rebalance_is_previewed_and_carried_out(page, cluster, hosts):
     cluster.api("PUT", "/services/web", {"units": ["nginx.service"], "prefer": [2], "grace_s": 60})
     cluster.api("POST", "/services/web/move", {"nodeid": 3})
     log_in(page, cluster, "/node?id=2")
-    for button in ("Rebalance", "Preview"):
+    for button in ("Rebalance the services", "Preview"):
         press(page, button)
     page.get_by_text("web stops, and starts on ling").wait_for()
     Mouse(page).press("Rebalance")
