@@ -7,6 +7,7 @@ import json
 import os
 import shlex
 import shutil
+from collections import Counter
 from contextlib import ExitStack, closing
 
 import pytest
@@ -77,7 +78,9 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
             return [name for name in NAMES if cluster.node(name).property("totemd", "ActiveState") == "active"]
 
         def actions():
-            return ctl("--json history --limit 1000").count("API token alice requested")
+            """An action is recorded as one change, or as one request with the changes that it entails."""
+            history = ctl("history --kind token_action --limit 1000")
+            return Counter(requests=history.count("API token alice requested"), changes=history.count("by token alice"))
 
         def click(name):
             button = page.get_by_role("button", name=name, exact=True).first
@@ -114,7 +117,8 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
             cluster.wait(f"{holder} has the address", lambda: holders() == [holder])
             page.wait_for_event("response", lambda response: "/view/" in response.url and response.ok)
             page.locator("main:not(.stale) h1").wait_for()
-            assert actions() - before in ((1,) if state == "done" else (0, 1)), ctl("history")
+            new = actions() - before
+            assert (new["requests"] or new["changes"]) in ((1,) if state == "done" else (0, 1)), ctl("history")
             return text
 
         def allow_only_the_others():
