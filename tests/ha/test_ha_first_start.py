@@ -2,6 +2,7 @@
 
 import grp
 import os
+import pwd
 import time
 
 import pytest
@@ -20,6 +21,8 @@ from totemd.ownership.rules import OwnerRecord, UnitPayload
 __all__ = ["admin", "files", "host"]
 
 WRAPPER = "python3 /srv/wrapper.py"
+# Not the user who runs the tests, and so owns the socket.
+OTHER_USER = "daemon" if pwd.getpwnam("nobody").pw_uid == os.geteuid() else "nobody"
 
 
 @pytest.fixture(autouse=True)
@@ -96,22 +99,22 @@ def test_an_engine_counts_only_if_the_user_may_use_it(host, socket, monkeypatch)
         return bool(begin(host.manage(unit_of(WRAPPER, **account))))
 
     group = grp.getgrgid(os.getegid()).gr_name
-    assert not is_pinned(User="nobody")
-    assert is_pinned(User="nobody", Group=group)
-    assert is_pinned(User="nobody", SupplementaryGroups=[group])
+    assert not is_pinned(User=OTHER_USER)
+    assert is_pinned(User=OTHER_USER, Group=group)
+    assert is_pinned(User=OTHER_USER, SupplementaryGroups=[group])
     assert not is_pinned(User="not-yet", DynamicUser=True)
     assert is_pinned(User="not-yet", DynamicUser=True, SupplementaryGroups=[group])
     socket.unlink()
     monkeypatch.setattr(unannounced.programs, "is_installed", lambda name: name == "podman")
     assert is_pinned()
-    assert not is_pinned(User="nobody")
+    assert not is_pinned(User=OTHER_USER)
 
 
 @pytest.mark.parametrize("key", ["ExecStartPreEx", "ExecStartEx", "ExecStartPostEx"])
 @pytest.mark.parametrize(("flag", "pins"), [("privileged", [UNIT]), ("no-setuid", [UNIT]), ("ignore-failure", [])])
 def test_a_command_that_ignores_the_user_counts_as_roots(host, key, flag, pins):
     words = WRAPPER.split()
-    unit = unit_of(WRAPPER, User="nobody", **{key: [(words[0], words, [flag], 0, 0, 0, 0, 0, 0, 0)]})
+    unit = unit_of(WRAPPER, User=OTHER_USER, **{key: [(words[0], words, [flag], 0, 0, 0, 0, 0, 0, 0)]})
     assert begin(host.manage(unit)) == pins
 
 
