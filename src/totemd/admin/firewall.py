@@ -18,6 +18,7 @@ from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from totemd.firewall.status import NodeFirewall, Shared, read_shared
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.core.model.reports import SURVEY_S
+from totemd.host.paths import path_exists
 from totemd.naming import abbreviated
 from totemd.record import record
 from totemd.written import decode_text, plain_spaces
@@ -109,7 +110,9 @@ def apply_firewall(session: Session, keep_unloaded: bool = False) -> LocalTable:
         error = str(failure)
     if error:
         raise CommandError(error)
-    return LocalTable(True, "This host's table is up to date." if node.SCRIPT.exists() else "This host has no table.")
+    return LocalTable(
+        True, "This host's table is up to date." if path_exists(node.SCRIPT) else "This host has no table."
+    )
 
 
 @operation(

@@ -21,6 +21,7 @@ from totemd.daemon.managed.node_files import JOINING_FILE, PUBLIC, SECRET, remov
 from totemd.daemon.managed.path_allowlist import LOG_DIRECTORY, is_below_log_directory, log_files
 from totemd.errors import ConfigError, MachineError
 from totemd.host import container
+from totemd.host.paths import path_exists, path_is_dir
 from totemd.host.state import DEFAULT_STATE_DIR, read_file
 from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.seal.keys import KeyRing, new_key
@@ -70,7 +71,7 @@ class NodeFiles:
     def leftovers(self) -> list[str]:
         """Describe the files left from a previous cluster, one sentence each."""
         existing = self._existing_files()
-        if self.joining.exists() and [file for _, file in existing] == [self.identity]:
+        if path_exists(self.joining) and [file for _, file in existing] == [self.identity]:
             # The identity is from a join that was killed before it received anything from the cluster.
             existing = []
         found = [f"found {what}: {file}" for what, file in existing]
@@ -90,11 +91,11 @@ class NodeFiles:
     def put_aside(self) -> None:
         """Move the files of a previous cluster into a separate directory. Raise MachineError on failure."""
         try:
-            state = sorted(self.state_dir.iterdir()) if self.state_dir.is_dir() else []
+            state = sorted(self.state_dir.iterdir()) if path_is_dir(self.state_dir) else []
             self.aside.mkdir(parents=True, mode=0o700)
             # Move the configuration last: it marks this host as a node, so an interrupted move can be repeated.
             for path in (*state, self.key, self.config):
-                if path.exists() and not path.name.startswith("separated-"):
+                if path_exists(path) and not path.name.startswith("separated-"):
                     shutil.move(path, self.aside / path.name)
                     self._moved.append(path)
         except OSError as error:
@@ -183,7 +184,7 @@ class NodeFiles:
         """
         if describes_no_cluster(self.config):
             kept = self.config.with_name(self.config.name + KEPT_SUFFIX)
-            if not kept.exists():
+            if not path_exists(kept):
                 write_file(kept, read_file(self.config, FILE_SIZE_MAX) or b"", PUBLIC)
         write_file(self.config, text.encode(), PUBLIC)
 
@@ -195,7 +196,7 @@ class NodeFiles:
         mark = read_file(self.joining, _MARK_SIZE_MAX) or b""
         mine = self._join_marker_content(cluster)
         # A join may resume with a different key path, as long as no file there would be overwritten.
-        return mark == mine or (not self.key.exists() and mark.split(b"\n")[:2] == mine.split(b"\n")[:2])
+        return mark == mine or (not path_exists(self.key) and mark.split(b"\n")[:2] == mine.split(b"\n")[:2])
 
     def begin_joining(self, identity: Identity, cluster: str) -> None:
         """Record on disk that a join is in progress, and save this node's UUID and key pair for reuse by a retry.
@@ -258,9 +259,9 @@ class NodeFiles:
         return [
             (what, file)
             for what, file in existing
-            if file.exists() and not (file == self.config and describes_no_cluster(file))
+            if path_exists(file) and not (file == self.config and describes_no_cluster(file))
         ]
 
     def _history_directories(self) -> list[Path]:
         """Return the directory of past corosync.conf versions as a one-item list, or [] if it does not exist."""
-        return [path for path in (self.state_dir / CHANGES_DIRECTORY,) if path.exists()]
+        return [path for path in (self.state_dir / CHANGES_DIRECTORY,) if path_exists(path)]

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from totemd.errors import MachineError
+from totemd.host.paths import path_exists, path_is_dir, path_is_symlink
 
 if TYPE_CHECKING:
     import subprocess
@@ -45,7 +46,7 @@ _UNIT_DIRECTORIES: Final = (
 def replaces_corosync(file: Path = REPLACING_FILE) -> bool:
     """Return whether `totemctl replace-corosync` has made corosync.service run totemd."""
     try:
-        return not file.is_symlink() and file.read_bytes().startswith(_MARK)
+        return not path_is_symlink(file) and file.read_bytes().startswith(_MARK)
     except OSError:
         return False
 
@@ -66,7 +67,7 @@ def left_without_corosync() -> list[str]:
     Raise MachineError if systemd does not answer.
     """
     # Such a file is totemd's replacement, an alias or a mask.
-    if not has_unit() or REPLACING_FILE.exists() or not _is_in_use(OWN_UNIT):
+    if not has_unit() or path_exists(REPLACING_FILE) or not _is_in_use(OWN_UNIT):
         return []
     units = set(_properties(REPLACING_UNIT, f"{_STOPPED_ALONG},WantedBy"))
     # A target wants corosync.service only because that is still enabled.
@@ -117,13 +118,13 @@ def _properties(unit: str, names: str) -> list[str]:
 
 def is_installed(unit: str) -> bool:
     """Return whether a unit file of this name exists in one of systemd's directories."""
-    return any((Path(directory) / unit).exists() for directory in _UNIT_DIRECTORIES)
+    return any(path_exists(Path(directory) / unit) for directory in _UNIT_DIRECTORIES)
 
 
 def is_masked(unit: str) -> bool:
     """Return whether the unit is masked by `systemctl mask`."""
     file = REPLACING_FILE.with_name(unit)
-    return file.is_symlink() and file.readlink() == Path("/dev/null")
+    return path_is_symlink(file) and file.readlink() == Path("/dev/null")
 
 
 def has_unit() -> bool:
@@ -133,7 +134,7 @@ def has_unit() -> bool:
 
 def has_systemd() -> bool:
     """Return whether this host was booted with systemd, using the test of sd_booted(3)."""
-    return Path("/run/systemd/system").is_dir()
+    return path_is_dir(Path("/run/systemd/system"))
 
 
 def is_enabled(unit: str) -> bool:

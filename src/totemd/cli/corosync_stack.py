@@ -8,6 +8,7 @@ from typing import Final
 from xml.etree import ElementTree
 
 from totemd.diagnosis.names import counted
+from totemd.host.paths import path_is_dir
 from totemd.presentation.terminal.command import CommandError
 from totemd.record import record
 
@@ -92,7 +93,7 @@ def resources() -> Resources | None:
 
 def check_no_locks(directory: Path = LOCKSPACES) -> None:
     """Raise CommandError if this node has DLM lockspaces. They would not survive a restart of corosync or totemd."""
-    held = sorted(path.name for path in directory.iterdir()) if directory.is_dir() else []
+    held = sorted(path.name for path in directory.iterdir()) if path_is_dir(directory) else []
     if held:
         raise CommandError(
             f"cannot restart the daemon while this node has DLM lockspaces ({', '.join(held)}). First stop "

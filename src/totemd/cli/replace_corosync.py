@@ -30,6 +30,7 @@ from totemd.daemon.managed.node_files import PUBLIC, write_file
 from totemd.daemon.start_files import check_key
 from totemd.errors import MachineError, OperatorError
 from totemd.host.configuration import DEFAULT_FILE, read_configuration
+from totemd.host.paths import path_exists, path_is_file, path_is_symlink
 from totemd.presentation.terminal.command import CommandError, print_result, progress
 
 _STOPPED_STATES: Final = ("inactive", "failed")
@@ -225,7 +226,7 @@ def _check_units() -> None:
     """Raise CommandError if totemd's unit is not installed, or a custom corosync.service would be overwritten."""
     if not is_installed(OWN_UNIT):
         raise CommandError(f"{OWN_UNIT} is not installed: run make install in totemd's source tree")
-    if not replaces_corosync() and REPLACING_FILE.exists() and not REPLACING_FILE.is_symlink():
+    if not replaces_corosync() and path_exists(REPLACING_FILE) and not path_is_symlink(REPLACING_FILE):
         raise CommandError(
             f"{REPLACING_FILE} is a custom unit that this command would overwrite: move it out of the way first"
         )
@@ -237,7 +238,7 @@ def _install_replacement() -> dict[str, Any]:
         _check_stopped()
     # Rewrite the unit even if it exists, because an upgrade may have changed it. A running daemon is unaffected.
     unit = files("totemd.cli").joinpath(REPLACING_UNIT).read_bytes()
-    changed = not REPLACING_FILE.is_file() or REPLACING_FILE.read_bytes() != unit
+    changed = not path_is_file(REPLACING_FILE) or REPLACING_FILE.read_bytes() != unit
     write_file(REPLACING_FILE, unit, PUBLIC)
     if not is_masked(OWN_UNIT):
         changed = True
@@ -261,7 +262,7 @@ def _install_replacement() -> dict[str, Any]:
             f"{REPLACING_UNIT} will run totemd from its next start. Start it with pcs or crmsh as usual, or run: "
             f"{next_step}"
         )
-        if not Path(DEFAULT_FILE).exists():
+        if not path_exists(Path(DEFAULT_FILE)):
             text += f"\nUntil {DEFAULT_FILE} exists, systemd skips the unit without an error."
     return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled, "changed": changed}
 

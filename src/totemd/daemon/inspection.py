@@ -14,6 +14,7 @@ from totemd.errors import TotemdError
 from totemd.host import usage
 from totemd.host.addresses import interfaces_with, neighbours
 from totemd.host.own_units import own_units
+from totemd.host.paths import path_exists, path_is_dir
 from totemd.host.shortage.failures import SHORTAGES, Shortages
 from totemd.host.shortage.tasks import has_free_tasks
 from totemd.host.web.expiry import published_expiry, published_lifetime_s
@@ -102,7 +103,7 @@ class Inspection:
     def _faults(self, running: Running) -> Iterator[dict[str, object]]:
         configuration = running.configuration
         state = [path for pattern in _STATE_FILES for path in self._state_dir.glob(pattern)]
-        if not self._state_dir.is_dir():
+        if not path_is_dir(self._state_dir):
             yield fault("state_missing", self._state_dir)
         elif os.statvfs(self._state_dir).f_flag & os.ST_RDONLY:
             yield fault("state_read_only", self._state_dir)
@@ -161,7 +162,7 @@ def _system_disk() -> Path:
 
 
 def _is_locked(path: Path) -> bool:
-    return not os.access(path, os.R_OK | os.W_OK) and path.exists()
+    return not os.access(path, os.R_OK | os.W_OK) and path_exists(path)
 
 
 def _stamps(paths: Iterator[Path]) -> dict[Path, tuple[int, int, int, bool]]:

@@ -8,6 +8,7 @@ from totemd.config import Configuration
 from totemd.config.document import Document
 from totemd.errors import AddressAway, ConfigError
 from totemd.host.configuration import read_configuration, read_text
+from totemd.host.paths import path_exists
 from totemd.host.state import DEFAULT_STATE_DIR
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ def state_dir_of(path: str, option: Path | str | None) -> Path:
 def last_committed(state_dir: Path) -> "Change | None":
     """Read the last committed version of the replicated corosync.conf from `state_dir`; None if there is none."""
     # Check for the directory first, so that unmanaged nodes do not import the modules that parse it.
-    if not (state_dir / "changes").exists():
+    if not path_exists(state_dir / "changes"):
         return None
     from totemd.daemon.managed.configuration_files import committed_change
 

@@ -11,12 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from totemd.diagnosis.finding import Finding, found
+from totemd.host.paths import path_is_dir
 
 
 def access_fault(directory: Path) -> Finding | None:
     """Return the fault, or None if there is none, or if this user may not look."""
     with suppress(OSError):
-        if os.geteuid() not in (0, directory.stat().st_uid) or not directory.is_dir():
+        if os.geteuid() not in (0, directory.stat().st_uid) or not path_is_dir(directory):
             return None
         if os.statvfs(directory).f_flag & os.ST_RDONLY:
             return found("disk.read_only", directory=str(directory))

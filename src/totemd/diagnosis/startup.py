@@ -28,6 +28,7 @@ from totemd.errors import AddressAway, BadPacket, DamagedFile, MachineError, Ope
 from totemd.host.addresses import may_bind
 from totemd.host.configuration import DEFAULT_FILE, read_configuration
 from totemd.host.core_files import disable_core_dumps
+from totemd.host.paths import path_exists
 from totemd.host.start_error import read_start_error
 from totemd.host.state import DEFAULT_STATE_DIR, read_file
 from totemd.ipc.native.events import history_map
@@ -87,7 +88,7 @@ def _damaged(code: str, path: Path | str, error: Exception) -> Finding:
 
 def _find_configuration(host: HostFiles) -> None:
     # The daemon would write the file again, but systemd does not start it without one.
-    if not Path(host.config).exists() and committed_change(host.state_dir) is not None:
+    if not path_exists(Path(host.config)) and committed_change(host.state_dir) is not None:
         raise MachineError(f"{host.config} is missing")
 
 
@@ -210,7 +211,7 @@ def why_not_running(error: CannotConnect, config: str, state_dir: Path | str | N
         return fault
     host = HostFiles(config, state_dir_of(config, state_dir))
     with suppress(OSError):
-        if not Path(config).exists() and not any(host.state_dir.glob("ringid_*")):
+        if not path_exists(Path(config)) and not any(host.state_dir.glob("ringid_*")):
             return found("file.no_cluster", path=config)
     try:
         configuration = host.configuration or read_configuration(config, None)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.files.erasures import shred
+from totemd.host.paths import path_exists
 
 RESCUED: Final = "rescued"
 """The directory of rescued files, in the store's state directory."""
@@ -28,7 +29,7 @@ def note_path(copy: Path, path: str) -> None:
 
 def erase_rescued(state: Path, paths: re.Pattern[str]) -> None:
     """Overwrite and remove the rescued files whose paths match. Raise OSError if that fails."""
-    if not (state / _NOTES).exists():
+    if not path_exists(state / _NOTES):
         return
     for note in list((state / _NOTES).iterdir()):
         # The user or the mount may have deleted it.

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.firewall.ruleset import REMOVAL, TABLE
+from totemd.host.paths import path_exists
 
 UNIT: Final = "nftables.service"
 DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/zz-totemd.conf")
@@ -19,7 +20,7 @@ def _mounts(nft: Path, real_nft: Path, stand_in: Path) -> str:
 
 def is_installed(nft: Path, real_nft: Path, stand_in: Path) -> bool:
     """Return whether the script from `installer` has nothing to do."""
-    return DROP_IN.exists() and _mounts(nft, real_nft, stand_in) in DROP_IN.read_text(errors="replace").splitlines()
+    return path_exists(DROP_IN) and _mounts(nft, real_nft, stand_in) in DROP_IN.read_text(errors="replace").splitlines()
 
 
 def installer(nft: Path, real_nft: Path, stand_in: Path) -> str:

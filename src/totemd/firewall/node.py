@@ -25,6 +25,7 @@ from totemd.firewall.status import Report, Shared, read_shared
 from totemd.firewall.traffic import Traffic, traffic_of
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.configuration import DEFAULT_FILE, read_text
+from totemd.host.paths import path_exists
 from totemd.host.state import replace_file, temporary_of
 from totemd.record import record, replace
 
@@ -77,18 +78,18 @@ def synchronize(*, keep_unloaded: bool) -> str:
         with suppress(TotemdClientError):
             shared = _wanted(files)
         is_off = shared is not None and not shared.is_enabled and not shared.exposed(["/", ROOT])
-        if not STATE.exists() and not (shared and shared.is_enabled):
+        if not path_exists(STATE) and not (shared and shared.is_enabled):
             return ""
         facts, error, loaded = _host_facts(files), "", None
         # The daemon runs again only after a new join.
-        if LEFT.exists() and not facts.nodeid:
+        if path_exists(LEFT) and not facts.nodeid:
             return ""
         LEFT.unlink(missing_ok=True)
         if is_off:
             _remove_table(SCRIPT, LAST_GOOD)
         else:
             error = "the table was removed with totemctl firewall unload"
-            if not UNLOADED.exists():
+            if not path_exists(UNLOADED):
                 error, loaded = _apply(shared, facts)
             _arm()
         if not (has_table := bool(_listing())):
@@ -107,7 +108,7 @@ def synchronize(*, keep_unloaded: bool) -> str:
 
 def unload(*, purge: bool) -> bool:
     """Remove the table, and with `purge` the local copy. Return whether this host had used the firewall."""
-    if not STATE.exists():
+    if not path_exists(STATE):
         return False
     with _locked():
         _remove_table(SETTLED)
@@ -140,7 +141,7 @@ def _locked() -> Iterator[None]:
 
 def _wanted(files: Files) -> Shared:
     shared = read_shared(files)
-    if shared.is_enabled or not STATE.exists():
+    if shared.is_enabled or not path_exists(STATE):
         return shared
     # A replica that is empty or out of date must not turn the firewall off.
     files.barrier(timeout_s=ANSWER_S)
@@ -189,7 +190,7 @@ def _listing() -> bytes:
 
 
 def _has(path: Path, data: bytes) -> bool:
-    return path.exists() and path.read_bytes() == data
+    return path_exists(path) and path.read_bytes() == data
 
 
 def _save(path: Path, data: bytes) -> None:
@@ -206,7 +207,7 @@ def _remove_table(*files: Path) -> None:
 
 def _arm() -> None:
     """Start the periodic repair, and have the table loaded at boot."""
-    if not Path("/etc/systemd/system/sysinit.target.wants", BOOT_UNIT).exists():
+    if not path_exists(Path("/etc/systemd/system/sysinit.target.wants", BOOT_UNIT)):
         _output("systemctl", "enable", "--no-reload", BOOT_UNIT)
     _output("systemctl", "start", "--no-block", TIMER)
     with suppress(OSError, MachineError):
@@ -230,13 +231,13 @@ def _wrap(nft: Path) -> None:
 def is_unwrapped() -> bool:
     """Return whether this host has a table that nftables.service can flush."""
     drop_in = nftables_unit.DROP_IN
-    return SCRIPT.exists() and drop_in.parents[1].exists() and not drop_in.exists()
+    return path_exists(SCRIPT) and path_exists(drop_in.parents[1]) and not path_exists(drop_in)
 
 
 def _disarm() -> None:
     _output("systemctl", "disable", "--no-reload", BOOT_UNIT)
     _output("systemctl", "stop", "--no-block", TIMER)
-    if nftables_unit.DROP_IN.exists():
+    if path_exists(nftables_unit.DROP_IN):
         nftables_unit.DROP_IN.unlink()
         _output("systemctl", "daemon-reload")
     # STATE may be a mount point or a link, with files of others in it.

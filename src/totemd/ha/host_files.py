@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.mounts.table import mount_point
+from totemd.host.paths import path_exists
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 """A random id of this host. /etc/machine-id would not do: hosts that were cloned from one image often share it."""
@@ -72,7 +73,7 @@ class ServiceFiles:
 
 def active_services() -> list[str]:
     """Return the services that may be active on this host. Raises OSError, which `glob` would hide."""
-    return [path.stem for path in RUN.iterdir() if path.suffix == ".resources"] if RUN.exists() else []
+    return [path.stem for path in RUN.iterdir() if path.suffix == ".resources"] if path_exists(RUN) else []
 
 
 def update(path: Path, text: str, *, durably: bool = False, executable: bool = False) -> bool:
@@ -191,7 +192,7 @@ def remove_guard(unit: str) -> None:
         remove_drop_in(_stop_order_path(unit))
         remove_drop_in(guard_path(unit))
         (CLAIMS / unit).unlink(missing_ok=True)
-        if CLAIMS.exists() and not any(guard_path(other).exists() for other in os.listdir(CLAIMS)):
+        if path_exists(CLAIMS) and not any(path_exists(guard_path(other)) for other in os.listdir(CLAIMS)):
             for path in (LIBVIRT_HOOK, *UNITS.glob(f"*.d/{SUPERVISOR_DROP_IN}")):
                 remove_drop_in(path)
 

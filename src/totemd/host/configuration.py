@@ -13,6 +13,7 @@ from totemd.config.addresses import needs_zone
 from totemd.config.encoding import decode
 from totemd.config.model import ConfigWarning
 from totemd.errors import AddressAway, ConfigError, MachineError
+from totemd.host.paths import path_exists, path_is_file
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 FIRST_STEPS: Final = (
@@ -123,7 +124,7 @@ def _with_zones_checked(configuration: Configuration, *, running: bool) -> Confi
 
 def is_virtual_machine() -> bool:
     """Return whether this host runs under a hypervisor, which may pause it."""
-    if Path("/proc/device-tree/hypervisor").exists():
+    if path_exists(Path("/proc/device-tree/hypervisor")):
         return True
     try:
         with Path("/proc/cpuinfo").open("rb") as opened:
@@ -183,7 +184,7 @@ def _read_uidgid_files(directory: Path) -> dict[str, str]:
             # Skip editors' temporary and backup files: a backup may still grant access that was revoked.
             continue
         try:
-            if entry.is_file():
+            if path_is_file(entry):
                 files[str(entry)] = read_text(entry)
         except OSError as error:
             raise ConfigError(f"cannot be read: {error.strerror}", file=str(entry)) from error

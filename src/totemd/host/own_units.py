@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.host.paths import path_is_dir
 from totemd.host.processes import cgroup_processes, is_frozen
 from totemd.host.shortage.crashes import recent_crashes
 from totemd.host.web.failure import published_failure
@@ -39,7 +40,7 @@ def _own_cgroup() -> Path | None:
         for mount, hierarchy in (("", "0:"), ("/unified", "0:"), ("/systemd", r"\d+:name=systemd")):
             if found := re.search(rf"^{hierarchy}:(/.*)$", groups, re.MULTILINE):
                 path = Path(f"/sys/fs/cgroup{mount}{found[1]}")
-                if path.name in DAEMON_UNITS and path.is_dir():
+                if path.name in DAEMON_UNITS and path_is_dir(path):
                     return path
     return None
 

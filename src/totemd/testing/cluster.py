@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 from totemd.client import TotemdClientError, blocking, open_files
 from totemd.client.records import WitnessStatus
 from totemd.errors import TotemdError
+from totemd.host.paths import path_exists
 from totemd.testing.managed import provision
 from totemd.testing.processes import Process, configuration_text, daemon_arguments, store_arguments, witness_arguments
 
@@ -52,7 +53,7 @@ class ClusterNode:
         self.files_socket.parent.mkdir(parents=True)
         (directory / "corosync.conf").write_text(configuration)
         arguments = daemon_arguments(self.name, directory / "corosync.conf", directory)
-        if (directory / "authkey").exists():
+        if path_exists(directory / "authkey"):
             arguments += ["--keyfile", directory / "authkey"]
         self.daemon = Process(f"totemd on {self.name}", arguments, directory / "totemd.log", group)
         """The process `totemd`."""

@@ -9,12 +9,13 @@ import trio
 from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
+from totemd.host.paths import path_is_dir
 from totemd.web.callers import ANONYMOUS, Caller
 from totemd.web.view import Query, ViewResult, message_page
 
 # hatch_build.py copies the manual into the wheel. An editable install reads the repository's.
 _SHIPPED: Final = Path(__file__).parent / "docs"
-DOCS: Final = _SHIPPED if _SHIPPED.is_dir() else Path(__file__).parents[3] / "docs"
+DOCS: Final = _SHIPPED if path_is_dir(_SHIPPED) else Path(__file__).parents[3] / "docs"
 
 _LINK: Final = re.compile(r"(?:([\w-]+)\.md)?(#[\w-]+)?")
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from totemd.errors import MachineError
 from totemd.host import container
+from totemd.host.paths import path_is_symlink
 from totemd.host.web.failure import publish_failure
 from totemd.presentation.terminal.command import CommandError
 from totemd.record import record
@@ -184,7 +185,7 @@ async def _run(arguments: Namespace) -> None:
 
 def _runs_only_for_remote_access() -> bool:
     """Return whether totemd-web.path has started this process, and the service is not enabled on this host."""
-    return os.environ.get("TRIGGER_UNIT") == "totemd-web.path" and not ENABLED_LINK.is_symlink()
+    return os.environ.get("TRIGGER_UNIT") == "totemd-web.path" and not path_is_symlink(ENABLED_LINK)
 
 
 def _handler(application: Any) -> Callable[[Any], Awaitable[None]]:

@@ -19,6 +19,7 @@ from totemd.host.allocator import share_one_heap
 from totemd.host.certificates import open_certificate, own_certificate
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.listener import Listener
+from totemd.host.paths import path_exists
 from totemd.host.service_manager import WATCHDOG_SHARE, notify_service_manager, watchdog_period_s
 from totemd.witness.control import SOCKET_NAME, answer_command
 from totemd.witness.server import Server, listen, prepare_logins
@@ -99,7 +100,7 @@ def _accept(
 
 def _certificate(directory: Path) -> tuple[ssl.SSLContext, bytes]:
     """Return the witness's TLS context and certificate fingerprint, creating a certificate if there is none."""
-    if not (directory / CERTIFICATE_FILE).exists():
+    if not path_exists(directory / CERTIFICATE_FILE):
         # Use a child process, because the X.509 library would stay in memory. A failure recurs below and is reported.
         child = os.fork()
         if not child:

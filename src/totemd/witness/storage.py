@@ -5,6 +5,8 @@ public key, and voting state.
 """
 
 import errno
+import fnmatch
+import os
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -127,8 +129,9 @@ class Storage:
         self._clusters: dict[bytes, _Cluster] = {}
         # The previous process may have died between renaming a file and syncing the directory.
         sync_directory(directory)
-        for file in sorted(directory.glob("[0-9a-f]" * 2 * IDENT_SIZE + SUFFIX)):
-            cluster = _Cluster(directory, bytes.fromhex(file.stem))
+        # Not glob, which hides errors: `add` would then replace a state that is there.
+        for name in sorted(fnmatch.filter(os.listdir(directory), "[0-9a-f]" * 2 * IDENT_SIZE + SUFFIX)):
+            cluster = _Cluster(directory, bytes.fromhex(name.removesuffix(SUFFIX)))
             cluster.load()
             self._clusters[cluster.witness_id] = cluster
             if cluster.problem:

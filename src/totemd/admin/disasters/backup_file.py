@@ -30,6 +30,7 @@ from totemd.files.core.operations import NUMBER_MAX
 from totemd.files.core.secrecy import stored_group
 from totemd.files.core.state import LIMITS_MAX
 from totemd.files.core.tree import Limits
+from totemd.host.paths import path_is_file
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.api_tokens import decode_table
@@ -123,7 +124,7 @@ def write_backup(out: IO[bytes], manifest: Manifest, entries: Iterable[FileEntry
 
 def is_backup(path: Path) -> bool:
     """Return whether `path` is a regular file that begins like a cluster backup. May raise OSError."""
-    if not path.is_file():
+    if not path_is_file(path):
         return False
     with path.open("rb") as file:
         return file.read(len(MAGIC)) == MAGIC

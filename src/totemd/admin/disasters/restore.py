@@ -46,6 +46,7 @@ from totemd.ha.storage.drbd.core import resources_of
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.host import container
 from totemd.host.addresses import machine_addresses
+from totemd.host.paths import path_exists
 from totemd.host.state import read_file
 from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
@@ -109,7 +110,7 @@ class Restore:
         self._identity = self._interrupted_identity()
         if self._identity is None:
             self._node_files.check_unused("restore")
-        self.has_node = config.exists() and not describes_no_cluster(config)
+        self.has_node = path_exists(config) and not describes_no_cluster(config)
 
     def _mark(self, identity: Identity) -> bytes:
         ids = self._backup.checksum.hex().encode(), identity.uuid.hex().encode()

@@ -22,6 +22,7 @@ from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
 from totemd.files.core.operations import NUMBER_MAX
 from totemd.files.core.secrecy import stored_group
+from totemd.host.paths import path_exists, path_is_dir
 from totemd.host.portability import anonymous_file
 from totemd.record import record
 
@@ -62,7 +63,7 @@ def open_source(place: Path) -> Iterator[list[Item]]:
 
     Their contents can be read until the `with` block ends. Raise CommandError or OSError if the source is unusable.
     """
-    if place.is_dir():
+    if path_is_dir(place):
         yield list(read_directory(place))
         return
     with open_seekable(place) as file:
@@ -296,7 +297,7 @@ def _open_database(path: Path) -> sqlite3.Connection:
     path = path.resolve()
     address = path.as_uri()
     # Recent writes may still be in the WAL file. Without one, the database can be opened as immutable.
-    has_no_wal = not path.with_name(path.name + "-wal").exists()
+    has_no_wal = not path_exists(path.with_name(path.name + "-wal"))
     return sqlite3.connect(f"{address}?mode=ro{'&immutable=1' if has_no_wal else ''}", uri=True)
 
 

@@ -30,6 +30,7 @@ from totemd.diagnosis.startup import cannot_start, missing_address
 from totemd.diagnosis.store_startup import store_absence
 from totemd.errors import MachineError, OperatorError
 from totemd.host.configuration import DEFAULT_FILE, read_configuration
+from totemd.host.paths import path_exists
 from totemd.host.start_error import read_start_error
 from totemd.host.state import DEFAULT_STATE_DIR
 from totemd.record import record
@@ -167,7 +168,7 @@ def _in_force(session: Session, config: str, node: str | None, keyfile: str | No
 def check_files() -> Iterator[Finding]:
     """Ask totemd-files directly, if it has a socket on this host or has failed to start."""
     socket = Path(socket_path(None, TOTEMD_FILES))
-    if not socket.exists() and read_start_error(socket.parent) is None:
+    if not path_exists(socket) and read_start_error(socket.parent) is None:
         return
     try:
         with connect_store() as store:

@@ -19,6 +19,7 @@ from totemd.daemon.managed.key_file import WRITTEN as KEYS_WRITTEN
 from totemd.daemon.managed.node_files import PUBLIC, SECRET, remove, store_identity, write_file
 from totemd.daemon.managed.path_allowlist import ALLOWLIST_FILE
 from totemd.errors import MachineError
+from totemd.host.paths import path_exists
 from totemd.host.state import read_file
 from totemd.ids import NodeId
 from totemd.managed.identity import IDENTITY_FILE, Identity
@@ -61,7 +62,7 @@ class AdoptionFiles:
     @property
     def prepared(self) -> bool:
         """Whether `totemctl cluster adopt` has saved this node's new configuration and keys, ready to be installed."""
-        return (self._new / _PATHS_FILE).exists()
+        return path_exists(self._new / _PATHS_FILE)
 
     @property
     def agreed(self) -> bool:
@@ -69,7 +70,7 @@ class AdoptionFiles:
 
         To finish, the node must switch to the new corosync.conf and keys that it has already saved.
         """
-        return self.prepared and self._agreed.exists()
+        return self.prepared and path_exists(self._agreed)
 
     @property
     def new(self) -> str:
@@ -124,7 +125,7 @@ class AdoptionFiles:
         The files hold the new corosync.conf, the encryption keys, and the node's UUID and key pair. A second call does
         nothing.
         """
-        if self._installed.exists():
+        if path_exists(self._installed):
             # The daemon may have run since then and received a newer configuration.
             return
         config, key, _ = self._read_paths(self._new)
@@ -175,4 +176,4 @@ class AdoptionFiles:
 
 def _mode(file: Path) -> int:
     """Return the file's permission bits, or a world-readable default if the file does not exist."""
-    return file.stat().st_mode & 0o777 if file.exists() else PUBLIC
+    return file.stat().st_mode & 0o777 if path_exists(file) else PUBLIC

@@ -26,6 +26,7 @@ from totemd.diagnosis.names import counted
 from totemd.errors import MachineError, OperatorError, printable, printable_lines
 from totemd.host.container_advice import suited
 from totemd.host.core_files import disable_core_dumps
+from totemd.host.paths import path_is_file
 from totemd.naming import abbreviated, name_and_id
 from totemd.presentation.terminal.command import CommandError, connect, print_result, print_warning, progress
 from totemd.presentation.terminal.interrupted import report_interrupt
@@ -85,7 +86,7 @@ def backup(arguments: Namespace) -> int:
 
 def _output(target: Path | None, manifest: Manifest) -> AbstractContextManager[IO[bytes]]:
     """Open the output, unless that would replace a file with a doubtful backup."""
-    if manifest.caveat and target and target.is_file() and target.stat().st_size:
+    if manifest.caveat and target and path_is_file(target) and target.stat().st_size:
         raise CommandError(
             f"refusing to replace {target} with a backup that may lack recent writes ({printable(manifest.caveat)}): "
             "name a new file"

@@ -13,6 +13,7 @@ from totemd.admin.service_units import daemon_unit, release_managed_units
 from totemd.cli.cluster.files import NodeFiles, read_leniently
 from totemd.client.protocol import socket_path
 from totemd.config.parser import Section, value_of
+from totemd.host.paths import path_is_dir, path_is_file
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import DEFAULT_FILE
 from totemd.presentation.terminal.operations import local_session
@@ -28,9 +29,9 @@ def separate(arguments: Namespace) -> int:
     document = read_leniently(configuration)
     state_dir = Path(arguments.state_dir or value_of(document, "system", "state_dir") or _DEFAULT_STATE_DIR)
     keyfile = Path(arguments.keyfile or value_of(document, "totem", "keyfile") or _DEFAULT_KEYFILE)
-    state = sorted(state_dir.iterdir()) if state_dir.is_dir() else []
+    state = sorted(state_dir.iterdir()) if path_is_dir(state_dir) else []
     kept = [path for path in state if not path.name.startswith("separated-")]
-    found = [path for path in (configuration, keyfile) if path.is_file() and path not in kept]
+    found = [path for path in (configuration, keyfile) if path_is_file(path) and path not in kept]
     name = value_of(document, "totem", "cluster_name") or "its cluster"
     if not found and not kept:
         raise CommandError(
@@ -81,7 +82,7 @@ def _keyfile_hint(document: Section, keyfile: Path) -> str:
 
     Return "" if `keyfile` exists, or if the corosync.conf `document` does not enable encryption.
     """
-    if keyfile.is_file() or value_of(document, "totem", "crypto_cipher") in (None, "none"):
+    if path_is_file(keyfile) or value_of(document, "totem", "crypto_cipher") in (None, "none"):
         return ""
     return (
         f"There is no key file {keyfile}. If the daemon is started with --keyfile, "

@@ -22,6 +22,7 @@ from totemd.cli.files.command import store_session
 from totemd.cli.files.trees import replacing, report_unreadable
 from totemd.diagnosis.names import counted
 from totemd.files.core.entry import PRIVATE
+from totemd.host.paths import path_is_file
 from totemd.host.state import sync_directory
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, print_result
@@ -85,7 +86,7 @@ def backup_output(target: Path | None) -> Iterator[IO[bytes]]:
 
 
 def _is_archive_with_entries(path: Path) -> bool:
-    if not path.is_file():
+    if not path_is_file(path):
         return False
     try:
         with tarfile.open(path) as archive:

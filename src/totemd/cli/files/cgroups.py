@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.host.mounts import each_mount
+from totemd.host.paths import path_exists
 
 PREFIX: Final = "totemd-lock-"
 
@@ -87,7 +88,7 @@ def create() -> Cgroup | None:
         cgroup = Cgroup(path)
     except OSError:
         return None
-    if (path / "cgroup.kill").exists():
+    if path_exists(path / "cgroup.kill"):
         return cgroup
     cgroup.destroy()
     return None

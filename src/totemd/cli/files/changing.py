@@ -11,6 +11,7 @@ from totemd.admin.operation import Operation
 from totemd.cli.files.command import UndecidedError, store_session
 from totemd.errors import printable
 from totemd.files.core.tree import Limits
+from totemd.host.paths import path_is_dir
 from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import WrongUsage
@@ -51,7 +52,7 @@ def _put_directory(arguments: Namespace) -> int:
     # Imported here because it loads SQLite and tarfile, which the other commands do not need.
     from totemd.admin.files.importing import upload_directory
 
-    if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
+    if arguments.file in (None, "-") or not path_is_dir(Path(arguments.file)):
         raise CommandError("with -r, the FILE argument must name a local directory to upload")
     if arguments.secret:
         raise WrongUsage("--secret applies to one file: create the directory, and run `totemctl files secret` on it")

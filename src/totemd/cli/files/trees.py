@@ -11,6 +11,7 @@ from totemd.admin.files.paths import parent, unreadable_directories
 from totemd.client import FileEntry, Files
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE, split
+from totemd.host.paths import path_exists, path_is_file, path_is_symlink
 from totemd.presentation.terminal.command import CommandError
 
 
@@ -27,7 +28,7 @@ def replacing(target: Path, mode: int) -> Iterator[int]:
 
     On failure `target` is unchanged. May raise OSError.
     """
-    if target.exists() and not target.is_file():
+    if path_exists(target) and not path_is_file(target):
         # A pipe or device cannot be replaced, so write to it directly.
         yield os.open(target, os.O_WRONLY)
         return
@@ -80,7 +81,7 @@ def write_tree(files: Files, path: str, target: Path, *, consistent: bool) -> tu
                 f"the copy is incomplete, because {printable(parent(entry.path))} changed during the copy: try again"
             )
         destination = directories[parent(entry.path)] / split(entry.path)[-1]
-        if destination.is_symlink():
+        if path_is_symlink(destination):
             destination.unlink()
         if entry.kind == "directory":
             destination.mkdir(exist_ok=True, mode=local_mode(entry) | stat.S_IRWXU)

@@ -12,6 +12,7 @@ from totemd.admin.background import BackgroundCall
 from totemd.client import open_files
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Undecided
 from totemd.files.mount.mountpoint import FILES, mounted_source
+from totemd.host.paths import path_exists
 from totemd.presentation.terminal.command import NoQuorumError, Reminder, print_json
 
 RETRY_S: Final = 0.2
@@ -76,7 +77,7 @@ def _caught_up(socket: str | None, answer_s: float) -> int:
 
 def _check_mount(directory: Path, answer_s: float) -> None:
     if mounted_source(directory) != FILES:
-        cause = "" if Path("/dev/fuse").exists() else ": this host has no /dev/fuse"
+        cause = "" if path_exists(Path("/dev/fuse")) else ": this host has no /dev/fuse"
         raise _NotReady(f"the shared files are not mounted at {directory} (see --mount and --no-mount){cause}")
     # A system call on a stalled mount has no timeout.
     call = BackgroundCall(partial(os.statvfs, directory))

@@ -28,6 +28,7 @@ from totemd.daemon.clients.qb_memory import (
 from totemd.daemon.clients.qb_sockets import DIRECTORIES, SOCKET_FILES_MARKER, QbSockets, receive_with_credentials
 from totemd.daemon.clients.shared_buffers import OPEN_MAX
 from totemd.errors import BadRing, MachineError, printable
+from totemd.host.paths import path_exists
 from totemd.host.processes import process_name
 from totemd.host.shortage.sockets import accept
 from totemd.ipc.libqb import handshake
@@ -334,7 +335,7 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
             f"libqb clients cannot connect: {error}. Clients of totemd's own API are not affected",
         )
         return None
-    if SOCKET_FILES_MARKER.exists():
+    if path_exists(SOCKET_FILES_MARKER):
         directories = " and ".join(map(str, DIRECTORIES))
         node.log(
             "info",

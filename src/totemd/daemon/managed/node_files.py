@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError, OperatorError
+from totemd.host.paths import path_exists, path_is_dir, path_is_symlink
 from totemd.host.state import read_file, replace_file, sync_directory
 from totemd.managed.identity import FILE_SIZE_MAX, IDENTITY_FILE, Identity
 
@@ -30,9 +31,9 @@ def write_file(file: Path, data: bytes, mode: int) -> None:
 def remove(path: Path) -> None:
     """Durably remove a file or directory tree, if it exists. Raises MachineError."""
     try:
-        if path.is_dir() and not path.is_symlink():
+        if path_is_dir(path) and not path_is_symlink(path):
             shutil.rmtree(path)
-        elif path.exists():
+        elif path_exists(path):
             path.unlink()
         else:
             return

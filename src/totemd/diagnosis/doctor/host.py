@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.host.addresses import socket_address
+from totemd.host.paths import path_exists, path_is_dir
 
 IFF_LOOPBACK: Final = 0x8
 IFF_RUNNING: Final = 0x40
@@ -32,10 +33,10 @@ def bridge_of(interface: str, sys: Path = Path("/sys/class/net")) -> str | None:
 
     If `interface` is itself a bridge, return `interface`.
     """
-    if (sys / interface / "bridge").is_dir():
+    if path_is_dir(sys / interface / "bridge"):
         return interface
     master = sys / interface / "master"
-    if master.exists() and (master / "bridge").is_dir():
+    if path_exists(master) and path_is_dir(master / "bridge"):
         return master.resolve().name
     return None
 

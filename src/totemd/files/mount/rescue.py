@@ -18,6 +18,7 @@ from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
 from totemd.files.mount.calls import StoreCalls
 from totemd.files.rescued import note_path
+from totemd.host.paths import path_is_file
 
 BYTES_MAX: Final = 128 * 1024 * 1024
 """Maximum total size of the files that are saved locally after failed commits. Beyond it, the oldest are deleted."""
@@ -162,7 +163,7 @@ def _prune(directory: Path, new_bytes: int) -> list[Path]:
     """
     total_bytes, removed = new_bytes, []
     for number, target in enumerate(sorted(directory.iterdir(), reverse=True), 2):
-        if target.is_file():
+        if path_is_file(target):
             total_bytes += target.stat().st_size
             if number > FILES_MAX or total_bytes > BYTES_MAX:
                 target.unlink()

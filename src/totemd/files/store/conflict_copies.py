@@ -13,6 +13,7 @@ from typing import Final
 
 from totemd.files.core.entry import Entry
 from totemd.files.erasures import shred
+from totemd.host.paths import path_is_file, path_is_symlink
 from totemd.host.state import sync_directory
 
 NAMED_MAX: Final = 10
@@ -62,7 +63,7 @@ class ConflictCopies:
         self.flush()
         for directory in self._top.glob("aside/*/"):
             for copy in list(directory.rglob("*")):
-                is_file = copy.is_file() and not copy.is_symlink()
+                is_file = path_is_file(copy) and not path_is_symlink(copy)
                 if is_file and paths.fullmatch(f"/{copy.relative_to(directory)}"):
                     shred(copy)
 

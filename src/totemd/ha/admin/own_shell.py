@@ -11,6 +11,7 @@ from totemd.ha.admin.settings import keeps_running
 from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.status import View
+from totemd.host.paths import path_exists
 from totemd.host.processes import process_stat
 from totemd.ids import NodeId
 
@@ -74,7 +75,7 @@ def check_host() -> None:
     with suppress(PermissionError):
         for unit, text in host_files.read_guards().items():
             name = host_files.guarded_service(text)
-            if not host_files.ServiceFiles(name).frozen.exists():
+            if not path_exists(host_files.ServiceFiles(name).frozen):
                 check(name, [unit])
 
 

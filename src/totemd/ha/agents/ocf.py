@@ -43,6 +43,7 @@ from totemd.ha.core.model.warning_kinds import MISSING
 from totemd.ha.host_files import ServiceFiles, update
 from totemd.ha.mounts import table
 from totemd.host.clock import clock
+from totemd.host.paths import path_exists, path_is_file
 from totemd.host.service_manager import notify_service_manager
 from totemd.host.wakeup import Wakeup
 
@@ -61,7 +62,7 @@ _RETRY_S: Final = 0.2
 def _recorded(name: str) -> Resource | None:
     with suppress(FileNotFoundError):
         resource = Resource(*json.loads((RUN / name).read_bytes()))
-        return resource._replace(is_secret=_note(name, "secret").exists())
+        return resource._replace(is_secret=path_exists(_note(name, "secret")))
     return None
 
 
@@ -84,7 +85,7 @@ def _phase(name: str) -> Phase:
 
 
 def _is_debris(name: str, probed: Probed) -> bool:
-    return probed is Probed.FAILED and _note(name, "debris").exists()
+    return probed is Probed.FAILED and path_exists(_note(name, "debris"))
 
 
 def _forget(name: str) -> None:
@@ -127,7 +128,7 @@ def started_version(name: str) -> int:
 
 def remains(name: str) -> str:
     """Describe a resource whose stop has yet to be verified, or return ""."""
-    if not (RUN / name).is_file():
+    if not path_is_file(RUN / name):
         return ""
     with suppress(FileNotFoundError):
         cause = _note(name, "unstopped").read_text()
@@ -359,7 +360,7 @@ def _monitor(resource: Resource, sigterm: Wakeup, daemons: Callable[[], set[int]
     has_worked = False
     has_daemon = False
     while not sigterm.was_sent:
-        if has_worked and maintenance.exists():
+        if has_worked and path_exists(maintenance):
             notify_service_manager("STATUS=not monitored during maintenance")
         else:
             began = clock()
@@ -375,7 +376,7 @@ def _monitor(resource: Resource, sigterm: Wakeup, daemons: Callable[[], set[int]
                 # Without the mount the failure proves nothing, and the stop that follows would get the host fenced.
                 has_lost_daemon = has_daemon and not processes
                 awaits_mount = (lacked_mount or _lacks_mount(resource)) and not has_lost_daemon
-                is_excused = has_worked and (awaits_mount or maintenance.exists())
+                is_excused = has_worked and (awaits_mount or path_exists(maintenance))
                 is_held_up = _was_held_up(files, began) and not has_lost_daemon
                 if not (is_excused or is_held_up):
                     resource.conclude("monitor", outcome)
@@ -428,7 +429,7 @@ def _stop(name: str) -> None:
         resource = resource.without_validation()
     with _noting_failure(name, "unstopped"):
         attempt, doubt = _try_stop(resource)
-        if not attempt.is_conclusive(phase, had_debris=_note(name, "debris").exists()):
+        if not attempt.is_conclusive(phase, had_debris=path_exists(_note(name, "debris"))):
             raise OperatorError(doubt)
     (RUN / name).unlink(missing_ok=True)
     _forget(name)
@@ -442,7 +443,7 @@ def _stop(name: str) -> None:
 def _try_stop(resource: Resource) -> tuple[StopAttempt, str]:
     """Run the stop. Return the evidence, and what to say if that is not enough."""
     # An agent that needs longer gets its time at the next attempt.
-    limit_s = TIME_MAX_S if _note(resource.name, "unstopped").exists() else GLANCE_S
+    limit_s = TIME_MAX_S if path_exists(_note(resource.name, "unstopped")) else GLANCE_S
     sight_before, obstacle_before = _sight(resource, limit_s)
     probed_before = None
     if sight_before.is_blind:

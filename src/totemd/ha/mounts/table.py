@@ -8,6 +8,7 @@ from pathlib import Path
 
 from totemd.host.mounts import ZFS, each_mount
 from totemd.host.mounts import Mount as Mount
+from totemd.host.paths import path_exists
 
 
 def mount_point(name: str) -> str:
@@ -75,7 +76,7 @@ def in_use(known: Collection[str]) -> list[str]:
     return [
         name
         for name in names
-        if any(Path("/sys/fs", place, name).exists() for place in places) or _counter(name, "inflight", 1)
+        if any(path_exists(Path("/sys/fs", place, name)) for place in places) or _counter(name, "inflight", 1)
     ]
 
 

@@ -32,6 +32,7 @@ from totemd.ha.runner.footprint import Footprint, Killer, load, rehearse
 from totemd.ha.runner.kill_log import log_kill
 from totemd.ha.runner.watchdog import left_armed
 from totemd.host.clock import SLOWEST_RATE, clock
+from totemd.host.paths import path_exists
 from totemd.host.portability import system_call
 from totemd.host.service_manager import notify_service_manager
 from totemd.host.shortage.deadline import SLEEP_MAX_S, Reserve
@@ -139,7 +140,7 @@ class Enforcer:
                     if (footprint := load(name)) != Footprint(name):
                         self._watch(footprint)
         for name, one in self._watched.items():
-            if not ServiceFiles(name).frozen.exists():
+            if not path_exists(ServiceFiles(name).frozen):
                 one.ending = one.ending or _Ending(clock())
         self._reserve_threads()
         self._open_deadlines()
@@ -171,9 +172,9 @@ class Enforcer:
     def _has_ended(self, name: str) -> bool:
         """Return whether a reset of the host would add nothing to the end of a service. Raises OSError."""
         if (watched := self._watched.get(name)) is None:
-            return not ServiceFiles(name).resources.exists()
+            return not path_exists(ServiceFiles(name).resources)
         if watched.ending is None:
-            return ServiceFiles(name).frozen.exists()
+            return path_exists(ServiceFiles(name).frozen)
         # Only a runner can tell whether a stop command has worked, or has followed all processes that escape.
         found = watched.footprint
         if found.spared or found.escaped or not watched.ending.systemd_knows:
@@ -181,7 +182,7 @@ class Enforcer:
         # Only the switch itself knows that its unmounts have returned.
         if found.mounts and not self._is_prepared:
             return False
-        return not (found.remains() or any(marker_path(ip).exists() for ip in found.ips))
+        return not (found.remains() or any(path_exists(marker_path(ip)) for ip in found.ips))
 
     # Requests
 

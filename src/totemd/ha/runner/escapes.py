@@ -17,6 +17,7 @@ from totemd.ha.core.model.warning_kinds import ESCAPES
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit
+from totemd.host.paths import path_is_dir, path_is_file
 from totemd.host.shortage.failures import unless_shortage
 from totemd.host.shortage.threads import in_thread
 
@@ -121,14 +122,14 @@ def _lines(commands: Iterable[str]) -> Iterator[str]:
         program, *arguments = command.split()
         for path in map(Path, arguments[:1] if _SHELL.search(program) else [program]):
             with suppress(OSError):
-                if path.is_absolute() and path.is_file() and path.stat().st_size <= SCRIPT_BYTES_MAX:
+                if path.is_absolute() and path_is_file(path) and path.stat().st_size <= SCRIPT_BYTES_MAX:
                     text = path.read_text(errors="replace").replace("\\\n", " ")
                     if str(path) != program or re.match(r"#!.*sh\b", text):
                         yield from (line for line in text.splitlines() if not re.match(r"\s*(#|echo [^>]*$)", line))
 
 
 def _has_login_sessions() -> bool:
-    return Path("/run/systemd/seats").is_dir()
+    return path_is_dir(Path("/run/systemd/seats"))
 
 
 async def observe(systemd: Systemd, unit: Unit, known: Collection[int] = ()) -> dict[int, int]:

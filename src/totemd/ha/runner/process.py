@@ -63,6 +63,7 @@ from totemd.ha.runner.watches.watchdog_watch import WatchdogWatch
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.host import usage
 from totemd.host.clock import clock, sleep_s
+from totemd.host.paths import path_exists
 from totemd.host.service_manager import notify_service_manager, one_line
 from totemd.host.shortage.preparation import prepare_for_shortage
 from totemd.host.shortage.sockets import accept, resolve_in_reserved_threads
@@ -110,7 +111,7 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
     """
     prepare_for_shortage(_log, host_files.RUN)
     resolve_in_reserved_threads()
-    if not (HOST_ID.exists() and HOST_ID.read_text()):
+    if not (path_exists(HOST_ID) and HOST_ID.read_text()):
         with HOST_ID.open("w") as file:
             print(os.urandom(16).hex(), file=file, flush=True)
             os.fsync(file)
@@ -136,7 +137,7 @@ async def _wait_for_nodeid(deadman: Deadman) -> int:
 def _boot_id() -> str:
     """Return an id that changes when this host boots. The kernel's would stay the same in a container."""
     file = host_files.RUN / "boot-id"
-    if not file.exists():
+    if not path_exists(file):
         host_files.update(file, os.urandom(8).hex())
     return file.read_text()
 
@@ -288,7 +289,7 @@ class RunnerProcess:
             return False
         # While the flag or a drop-in exists, totemd-services.path would start the runner again.
         with suppress(OSError):
-            return not (Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
+            return not (path_exists(Path(DEFAULT_SOCKET).with_name(FLAG)) or host_files.drop_ins())
         return False
 
     def _show_status(self) -> None:

@@ -16,6 +16,7 @@ from typing import Final
 
 from totemd.ha.host_files import RUN, update
 from totemd.host.architecture import IOCTL_READ
+from totemd.host.paths import path_exists
 
 DEVICE: Final = Path("/dev/watchdog0")
 
@@ -33,7 +34,7 @@ _SCOPE: Final = "watchdog-scope"
 def left_armed(sysfs: Path = Path("/sys"), run: Path = RUN) -> tuple["Watchdog", list[str]] | None:
     """Return the watchdog that a dead runner has left armed, and the services that rely on it, if they are known."""
     with suppress(OSError, ValueError):
-        if (run / _ARMED).exists():
+        if path_exists(run / _ARMED):
             device, names = json.loads((run / _SCOPE).read_bytes())
             return Watchdog(Path(device), sysfs, run), names
     return None
@@ -112,17 +113,17 @@ class Watchdog:
     @property
     def _device(self) -> Path:
         # The IPMI driver predates the kernel's watchdog framework: it has no numbered device, and no class in sysfs.
-        if self._configured.name == DEVICE.name and not self._configured.exists() and self._ipmi.exists():
+        if self._configured.name == DEVICE.name and not path_exists(self._configured) and path_exists(self._ipmi):
             return self._configured.with_name("watchdog")
         return self._configured
 
     def problem(self) -> str:
         """Check the watchdog device without opening it. Return the reason why it is unusable, or "" if it is usable."""
-        if not self._device.exists():
+        if not path_exists(self._device):
             return f"there is no watchdog device {self._device}: load the driver for the host's watchdog"
         name = self._device.resolve().name
         attributes = self._sysfs / "class/watchdog" / ("watchdog0" if name == "watchdog" else name)
-        if name == "watchdog" and not attributes.exists():
+        if name == "watchdog" and not path_exists(attributes):
             attributes = self._ipmi
             with suppress(OSError):
                 if (attributes / "action").read_text().strip() == "none":
@@ -130,11 +131,11 @@ class Watchdog:
         with suppress(OSError):
             if (attributes / "nowayout").read_text().strip() in ("1", "Y"):
                 return f"the watchdog {self._device} cannot be disarmed: load its driver with nowayout=0"
-            if (attributes / "state").read_text().strip() == "active" and not self._armed.exists():
+            if (attributes / "state").read_text().strip() == "active" and not path_exists(self._armed):
                 return self._in_use()
         with suppress(OSError):
             # A device that was left armed has passed this check, and must be disarmed in any case.
-            if not self._armed.exists() and _only_logs(self._sysfs, attributes, attributes.stat().st_ino):
+            if not path_exists(self._armed) and _only_logs(self._sysfs, attributes, attributes.stat().st_ino):
                 return f"the watchdog {self._device} would not reset the host: load softdog with soft_noboot=0"
         return ""
 
@@ -147,7 +148,7 @@ class Watchdog:
         The countdown lasts at most `timeout_s` seconds. A `timeout_s` of 0 disarms the device.
         """
         if self._descriptor is None:
-            self._may_be_armed = bool(timeout_s) or (self._may_be_armed and self._armed.exists())
+            self._may_be_armed = bool(timeout_s) or (self._may_be_armed and path_exists(self._armed))
             if not self._may_be_armed:
                 return ""
             if problem := self.problem():

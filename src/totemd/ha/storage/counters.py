@@ -10,6 +10,7 @@ from typing import Final
 from totemd.ha.core.local.stalls import Device, DrbdCounters
 from totemd.ha.storage.drbd import resource
 from totemd.ha.storage.drbd.core import Connection
+from totemd.host.paths import path_exists
 
 BLOCK: Final = Path("/sys/class/block")
 QUEUES: Final = Path("/sys/kernel/debug/block")
@@ -48,7 +49,7 @@ def _device(name: str, is_suspect: bool) -> Device:
     if _is_set(path / "dm/suspended"):
         # It holds requests back without counting them.
         return Device(has_requests=True, progress=progress)
-    if (path / "partition").exists():
+    if path_exists(path / "partition"):
         disk = path.resolve().parent
         if not _keeps_statistics(disk):
             return _without_statistics(disk, stat, progress, (disk.name,))
@@ -73,7 +74,7 @@ def _keeps_statistics(device: Path) -> bool:
 
 def _without_statistics(disk: Path, stat: list[int], progress: int, below: tuple[str, ...]) -> Device:
     """Older kernels count whatever the flag says. But of a device with a queue, they count no completions."""
-    has_requests = stat[_IN_FLIGHT] > 0 and not (disk / "mq").exists()
+    has_requests = stat[_IN_FLIGHT] > 0 and not path_exists(disk / "mq")
     return Device(has_requests, progress, below, is_counted=False)
 
 

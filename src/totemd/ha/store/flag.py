@@ -8,6 +8,7 @@ from pathlib import Path
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.state import State
 from totemd.ha.core.model.paths import DEFINITIONS, FLAG
+from totemd.host.paths import path_exists
 
 
 class Flag:
@@ -16,7 +17,7 @@ class Flag:
     def __init__(self, path: Path, is_wanted: Callable[[], bool]) -> None:
         self._path = path
         self._is_wanted = is_wanted
-        self._exists = self._path.exists()
+        self._exists = path_exists(self._path)
         self.update()
 
     def update(self, _changes: object = None) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError
+from totemd.host.paths import path_is_file, path_is_symlink
 from totemd.host.state import read_file, replace_file
 
 FILE: Final = Path("/var/cache/totemd-web/expiry")
@@ -39,6 +40,6 @@ def published_lifetime_s() -> int | None:
 
 def _published(file: Path) -> int | None:
     with suppress(MachineError, OSError, ValueError):
-        if file.is_file() and not file.is_symlink():
+        if path_is_file(file) and not path_is_symlink(file):
             return int(read_file(file, 12) or b"")
     return None

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 from totemd.admin.errors import CommandError
+from totemd.host.paths import path_is_dir
 from totemd.host.web.authority import PEM, fingerprint_text
 from totemd.written import decode_loosely
 
@@ -39,7 +40,7 @@ class Certificate:
         self.context.set_alpn_protocols(["http/1.1"])
         try:
             # The ssl module reads only files.
-            with NamedTemporaryFile(dir=scratch if scratch.is_dir() else None, buffering=0) as file:
+            with NamedTemporaryFile(dir=scratch if path_is_dir(scratch) else None, buffering=0) as file:
                 secret = key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
                 file.write(secret + b"".join(each.public_bytes(PEM) for each in chain))
                 self.context.load_cert_chain(file.name)

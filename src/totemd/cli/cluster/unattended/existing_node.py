@@ -13,6 +13,7 @@ from totemd.config.parser import FILE_SIZE_MAX
 from totemd.config.schema import link_number
 from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import printable
+from totemd.host.paths import path_exists
 from totemd.host.state import read_file
 from totemd.managed.editing.nodelist import JOINING_VOTES
 from totemd.naming import name_and_id
@@ -84,7 +85,7 @@ def _own_entry(document: Document, files: NodeFiles, cluster: str) -> Table:
         raise NotInCluster(f'this host has the configuration of cluster "{cluster}", but {files.identity} is missing')
     totem = document.table("totem")
     key = Path(files.keyfile_setting or totem.text("keyfile") or files.key)
-    if totem.text("crypto_cipher") != "none" and not key.exists():
+    if totem.text("crypto_cipher") != "none" and not path_exists(key):
         raise NotInCluster(f'this host has the configuration of cluster "{cluster}", but the key file {key} is missing')
     node = next((node for node in document.nodes if read_ident(node, "uuid") == identity.uuid.hex()), None)
     if node is None or node.flag("leaving"):

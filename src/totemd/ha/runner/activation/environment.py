@@ -4,6 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from totemd.ha.host_files import ServiceFiles, update
+from totemd.host.paths import path_exists
 
 _MOVING: Final = "TOTEMD_MOVING=1\n"
 
@@ -30,7 +31,7 @@ class Environment:
     def inherit(self) -> bool:
         """Return whether an earlier runner has left the service running in maintenance, and take its variables."""
         with suppress(OSError, ValueError):
-            if self._files.owner.exists():
+            if path_exists(self._files.owner):
                 self.variables = dict(line.split("=", 1) for line in self._files.environment.read_text().split())
                 return True
         return False

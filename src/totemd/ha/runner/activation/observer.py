@@ -20,6 +20,7 @@ from totemd.ha.runner.watches.drbd_watch import DrbdWatch
 from totemd.ha.runner.watches.mount_watch import MountWatch
 from totemd.ha.runner.watches.payloads import PROBE_VALID_S
 from totemd.ha.runner.watches.stall_watch import StallWatch
+from totemd.host.paths import path_exists
 from totemd.ownership.states import State
 
 _AGE: Final = Observation(max_age_s=int(Source.valid_s))
@@ -164,7 +165,7 @@ class Observer:
         if parts.systemd.silent_s and parts.units.scope.members:
             return SILENT
         # During maintenance, a new runner goes on publishing the state in which the previous one left the service.
-        if not error and self._service.state is State.STRAY and parts.presence.files.owner.exists():
+        if not error and self._service.state is State.STRAY and path_exists(parts.presence.files.owner):
             findings = Findings(parts.units.scope, parts.units.states)
             if down := findings.failed or findings.stopped:
                 return f"{down[0]} is not active"

@@ -22,6 +22,7 @@ from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.host.clock import clock
+from totemd.host.paths import path_exists
 from totemd.host.shortage.failures import unless_shortage
 from totemd.record import record
 
@@ -43,7 +44,7 @@ def read_leftovers() -> dict[str, Leftover]:
         with suppress(FileNotFoundError, InvalidDocument):
             resources = decode(Resources, files.resources.read_bytes())
         with unless_shortage():
-            deadline = None if files.frozen.exists() else Deadline(files.deadline)
+            deadline = None if path_exists(files.frozen) else Deadline(files.deadline)
         found[name] = Leftover(resources, footprint.load(name), deadline)
     return found
 

@@ -20,6 +20,7 @@ from totemd.ha.core.model.timer_stamps import STAMPS, Job, Stamp, Stamps, Trigge
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
+from totemd.host.paths import path_exists
 from totemd.host.shortage.threads import in_thread
 from totemd.ownership.rules import Done
 from totemd.record import record, replace
@@ -215,7 +216,7 @@ class Timers:
     async def _account_for(self, stamp: Stamp, unit: str) -> None:
         properties = await self._systemd.properties(unit)
         job = Job(bool(properties["Job"][0]), properties["InactiveExitTimestamp"], properties["ConditionTimestamp"])
-        is_owner = ServiceFiles(self._service).owner.exists()
+        is_owner = path_exists(ServiceFiles(self._service).owner)
         trigger = judge(stamp.at_us, job, is_guard_open=is_owner, is_first_look=stamp.timer not in self._served)
         if trigger is Trigger.SERVED:
             self._served[stamp.timer] = stamp.at_us

@@ -10,6 +10,7 @@ from typing import Final, NoReturn
 
 from totemd.errors import OperatorError, printable
 from totemd.ha.runner.guests import definition
+from totemd.host.paths import path_exists
 
 CLEANUP_TIMEOUT_S: Final = 60.0
 
@@ -135,7 +136,7 @@ def clean_up(kind: str, name: str) -> None:
         return
     # Unfinished TCP connections keep a dead container's network namespace, and so its address, for minutes.
     for link in (f"ve-{_machine(name)}", f"vb-{_machine(name)}"):
-        if Path("/sys/class/net", link).exists():
+        if path_exists(Path("/sys/class/net", link)):
             _run("ip", "link", "delete", link)
 
 

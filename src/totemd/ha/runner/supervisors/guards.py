@@ -11,6 +11,7 @@ from totemd.errors import OperatorError
 from totemd.ha import host_files, programs
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.commands import stamp
+from totemd.host.paths import path_exists
 
 RELOAD_S: Final = 60.0
 
@@ -89,14 +90,14 @@ def order_docker_scopes(scopes: Collection[str], existing: Collection[str]) -> N
             if path.parent.stem not in existing:
                 host_files.remove_drop_in(path)
         # The last service may have been removed in the meantime.
-        if drop_in("docker.service").exists():
+        if path_exists(drop_in("docker.service")):
             _write(Supervisor.DOCKER, {drop_in(scope): _ORDER for scope in scopes})
     if scopes:
         _load_changes(Supervisor.DOCKER)
 
 
 def _load_changes(supervisor: Supervisor) -> None:
-    if _reload_mark(supervisor).exists():
+    if path_exists(_reload_mark(supervisor)):
         _reload(supervisor)
         _reload_mark(supervisor).unlink(missing_ok=True)
 
@@ -128,7 +129,7 @@ def _files(supervisor: Supervisor) -> dict[Path, str]:
 
 def _write(supervisor: Supervisor, files: Mapping[Path, str]) -> None:
     for path, text in files.items():
-        if not path.exists() or path.read_text(errors="replace") != text:
+        if not path_exists(path) or path.read_text(errors="replace") != text:
             _reload_mark(supervisor).touch()
             path.parent.mkdir(parents=True, exist_ok=True)
             host_files.update(path, text, durably=True, executable=path == host_files.LIBVIRT_HOOK)

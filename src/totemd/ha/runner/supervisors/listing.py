@@ -6,6 +6,7 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
+from totemd.host.paths import path_exists
 
 
 def covered(claims: Iterable[Claim], guest: Guest) -> bool:
@@ -18,7 +19,7 @@ def list_covered(claims: Collection[Claim]) -> list[Guest]:
 
 def has_started(service: str) -> bool:
     """Return whether a runner has started a service here, and has yet to verify its stop."""
-    return ServiceFiles(service).environment.exists()
+    return path_exists(ServiceFiles(service).environment)
 
 
 class Listing:

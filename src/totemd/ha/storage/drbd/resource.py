@@ -16,6 +16,7 @@ from totemd.ha.core.model.templates import Precursors
 from totemd.ha.core.model.warning_kinds import MISSING
 from totemd.ha.storage.drbd import core, repairs
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
+from totemd.host.paths import path_exists
 from totemd.record import record, replace
 
 PROC: Final = Path("/proc/drbd")
@@ -180,9 +181,9 @@ class Resource:
                     f"DRBD resource {self.name} is not up; run `systemctl enable --now drbd@{self.name}.target` "
                     f"and `drbdadm adjust {self.name}`, or leave the node out with --allow"
                 )
-            unbroken = core.is_unbroken(self._unbroken.exists(), tuple(states.values()), in_sync_s)
+            unbroken = core.is_unbroken(path_exists(self._unbroken), tuple(states.values()), in_sync_s)
             _set_flag(self._unbroken, unbroken)
-            mirrored = core.is_mirrored(self._mirrored.exists(), states.values())
+            mirrored = core.is_mirrored(path_exists(self._mirrored), states.values())
             _set_flag(self._mirrored, mirrored)
             volumes = tuple(_with_generation(minor, volume) for minor, volume in states.items())
             # The UUIDs belong to these states only if nothing has changed while they were read.
@@ -198,7 +199,7 @@ class Resource:
     def must_stay_apart(self) -> bool:
         """Apply the core's rule to the present state. Does not block."""
         volumes = self.volumes().values()
-        mirrored = core.is_mirrored(self._mirrored.exists(), volumes)
+        mirrored = core.is_mirrored(path_exists(self._mirrored), volumes)
         return core.must_stay_apart(volumes, mirrored=mirrored)
 
     @contextmanager
@@ -240,9 +241,9 @@ class Resource:
         is_standalone = any(volume.connection == Connection.STANDALONE for volume in volumes.values())
         marked = [minor for minor, volume in volumes.items() if volume.out_of_sync]
         log = _kernel_log() if is_standalone or marked else ""
-        has_given_up = is_standalone and repairs.has_given_up(log, self.name, before=self._given_up.exists())
+        has_given_up = is_standalone and repairs.has_given_up(log, self.name, before=path_exists(self._given_up))
         _set_flag(self._given_up, has_given_up)
-        has_refused = is_standalone and (self._refused_resync.exists() or repairs.has_refused_resync(log, volumes))
+        has_refused = is_standalone and (path_exists(self._refused_resync) or repairs.has_refused_resync(log, volumes))
         _set_flag(self._refused_resync, has_refused)
         return Causes(has_given_up, has_refused, repairs.has_failed_verify(log, marked))
 

@@ -24,6 +24,7 @@ from totemd.ha.runner.guests.qemu.orders import Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.runtime import Report
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
+from totemd.host.paths import path_exists
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.ownership.migration import JobWait, Phase, Transfer
@@ -113,7 +114,7 @@ class Attendant(ServiceSource):
         for guest in self._attended():
             await guest.recall_failure(self._nodeid)
             # During a stop, a trial could keep the service's mount busy.
-            if self._is_stopped() or guest.directory.exists():
+            if self._is_stopped() or path_exists(guest.directory):
                 await guest.examine(self._provided, afresh=afresh, is_started=self._service().started)
         if self.transfer.job is JobWait.RUNNING and not any(guest.has_job for guest in self.units.values()):
             self._report(replace(self.transfer, job=JobWait.ENDED))
@@ -121,7 +122,7 @@ class Attendant(ServiceSource):
 
     def _attended(self) -> list[AttendedGuest]:
         is_allowed = self._nodeid in (self._service().allow or (self._nodeid,))
-        return [guest for guest in self.units.values() if is_allowed or guest.directory.exists()]
+        return [guest for guest in self.units.values() if is_allowed or path_exists(guest.directory)]
 
     def _conditions(self) -> tuple[Condition, ...]:
         failures = (guest.failure.condition for guest in self._attended() if guest.failure)

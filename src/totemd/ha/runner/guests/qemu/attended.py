@@ -47,6 +47,7 @@ from totemd.ha.runner.guests.qemu.migrator import Migrator
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.state import StateFile
 from totemd.host.clock import clock
+from totemd.host.paths import path_exists
 from totemd.host.shortage.failures import lacking
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
@@ -181,7 +182,7 @@ class AttendedGuest:
             return Obstacles(str(error))
 
     def _obstacles(self, name: str, service: Definition, provided: trial.Provided) -> Obstacles:
-        if not self.directory.exists():
+        if not path_exists(self.directory):
             receiver_unit.read_inherited(self.name)
             if not self.has_receiver:
                 reception.admit(self._published() or settings.read(self.name, wait_s=0), service, provided)
@@ -226,7 +227,7 @@ class AttendedGuest:
 
     async def foresee(self, name: str, service: Definition, provided: trial.Provided, *, has_siblings: bool) -> None:
         """Renew the conditions about the next move and boot. They stand if that fails."""
-        guest = self._running if self.directory.exists() else None
+        guest = self._running if path_exists(self.directory) else None
         circumstances = guest, self._moves_cold, service, provided, has_siblings
         with suppress(OSError, MemoryError, OperatorError, TotemdClientError), trio.move_on_after(HUNG_S):
             edit = ""
@@ -261,7 +262,7 @@ class AttendedGuest:
 
     async def _foresee_arrival(self, name: str, service: Definition, provided: trial.Provided) -> tuple[Condition, ...]:
         try:
-            if self._moves_cold and not self.directory.exists():
+            if self._moves_cold and not path_exists(self.directory):
                 await in_thread(self._obstacles, name, service, provided, abandon_on_cancel=True, limiter=self._thread)
         except Immovable as cause:
             return (prospects.not_live(self.name, f"this node cannot receive it: {cause}", mobility.NO_DIRECTORY),)
@@ -272,7 +273,7 @@ class AttendedGuest:
             self._replacements = await in_thread(self._watch_files, abandon_on_cancel=True, limiter=self._files_thread)
         # Another operation, a busy QEMU, a shortage or a restart of the store leaves the last result standing.
         with suppress(OSError, MemoryError, OperatorError, TotemdClientError):
-            if self.directory.exists():
+            if path_exists(self.directory):
                 self.result = await in_thread(self._watch, abandon_on_cancel=True, limiter=self._thread)
                 await self._watch_claims()
                 return
@@ -309,7 +310,7 @@ class AttendedGuest:
         circumstances = trial.circumstances(wanted), edited and trial.circumstances(edited), provided
         if afresh or circumstances != self._circumstances or clock() >= self._expires_at:
             with runtime.turn(self.directory, wait=False):
-                if self.directory.exists() or self.has_receiver:
+                if path_exists(self.directory) or self.has_receiver:
                     return self.result
                 try:
                     version = trial.run(self.directory, wanted, provided)
@@ -377,7 +378,7 @@ class AttendedGuest:
             await in_thread(watch, abandon_on_cancel=True, limiter=self._lookout_thread)
 
     def _watch_files(self) -> tuple[Condition, ...]:
-        if not self.directory.exists():
+        if not path_exists(self.directory):
             return ()
         with self._connected() as qemu:
             guest = running.describe(qemu, self.directory)

@@ -14,6 +14,7 @@ from totemd.ha.admin import summary
 from totemd.ha.core.model.definitions import QEMU_UNIT
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import console, monitor, runtime
+from totemd.host.paths import path_exists
 from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import print_json
 from totemd.presentation.terminal.command_line import EXIT_OK, WrongUsage
@@ -109,7 +110,7 @@ def _prompt(arguments: Namespace, directory: Path) -> None:
         except KeyboardInterrupt:
             print()
         except (OperatorError, OSError) as error:
-            if not directory.exists():
+            if not path_exists(directory):
                 _locate(arguments)
             print(printable_lines(str(error)), file=sys.stderr)
 

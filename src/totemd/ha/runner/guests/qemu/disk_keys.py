@@ -17,6 +17,7 @@ from typing import Final
 
 from totemd.ha.host_files import HOST_ID
 from totemd.host.mounts import Mount, device_text, each_mount
+from totemd.host.paths import path_exists
 from totemd.host.resources import read_boot_id
 
 SYS: Final = Path("/sys")
@@ -137,7 +138,7 @@ def _of_mapping(device: Path, uuid: str) -> Iterator[str]:
 
 def _of_backing(path: str) -> tuple[str, ...]:
     device = SYS / "class/block" / os.path.basename(path)
-    if path.startswith("/dev/") and device.exists():
+    if path.startswith("/dev/") and path_exists(device):
         return tuple(_of_device(device.resolve()))
     # The file may be in another mount namespace.
     return of_path(path) or (f"loop {path}",)

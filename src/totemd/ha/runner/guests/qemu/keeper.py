@@ -37,6 +37,7 @@ from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, KeyShare, O
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
+from totemd.host.paths import path_exists
 from totemd.host.service_manager import notify_service_manager
 from totemd.ownership.migration import Durations
 from totemd.record import record, replace
@@ -89,7 +90,7 @@ def main(name: str, start: Callable[[], object]) -> None:
     directory = runtime.receiver_directory(name)
     if os.environ.get("RUNTIME_DIRECTORY") != str(directory):
         raise OperatorError("only the cluster runs this command; use: totemctl service move")
-    is_successor = (directory / receiver_unit.END_SCRIPT).exists()
+    is_successor = path_exists(directory / receiver_unit.END_SCRIPT)
     if is_successor:
         (directory / "orders").unlink(missing_ok=True)
     else:

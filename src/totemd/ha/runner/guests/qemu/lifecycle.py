@@ -23,6 +23,7 @@ from totemd.ha.runner.guests.qemu.runtime import Report
 from totemd.ha.runner.guests.qemu.settings import KIND
 from totemd.ha.runner.guests.qemu.starter import Starter
 from totemd.ha.runner.guests.qemu.stopper import Stopper
+from totemd.host.paths import path_exists
 from totemd.services.questions.clocks import Reading, decode_readings
 from totemd.services.questions.topics import CLOCK
 
@@ -62,7 +63,7 @@ def main(action: str, name: str) -> None:
                 # The stop command, which is waiting for its turn, copies this to the unit's log.
                 with suppress(OSError):
                     (directory / "left").write_text("\n".join(map(printable, lines)))
-        elif (directory / "left").exists():
+        elif path_exists(directory / "left"):
             print((directory / "left").read_text())
         # systemd also runs the stop command after QEMU has exited, but then without MAINPID.
         elif pid := int(os.environ.get("MAINPID") or 0):

@@ -11,6 +11,7 @@ from totemd.ha.runner.guests.memory import memory_mib
 from totemd.ha.runner.guests.qemu import open_files, options, settings, state
 from totemd.ha.runner.guests.qemu.running import Running
 from totemd.ha.runner.guests.qemu.runs import Note
+from totemd.host.paths import path_exists
 
 NO_DIRECTORY: Final = "its definition has no StateDirectory"
 
@@ -65,7 +66,7 @@ def lack_of_room(guest: Running) -> str:
 def doubt(name: str, guest: Running) -> str:
     """Return why a saved state might never be resumed, which would amount to a power cut."""
     with suppress(OSError):
-        if ENDING.exists() and not all(state.examine_disk(path).stamp for path in guest.written):
+        if path_exists(ENDING) and not all(state.examine_disk(path).stamp for path in guest.written):
             return "the cluster is shutting down, perhaps for longer than its StateTimeout"
     return ""
 

@@ -18,6 +18,7 @@ from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import source_may_continue
 from totemd.ha.runner.guests.qemu import runtime
 from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.host.paths import path_exists
 from totemd.record import record
 
 TURN_S: Final = 30.0
@@ -121,7 +122,7 @@ def _connected(directory: Path) -> Iterator[Qemu]:
     try:
         with runtime.turn_within(directory, TURN_S):
             pid = runtime.read_pid(directory)
-            if not pid or (directory / "left").exists():
+            if not pid or path_exists(directory / "left"):
                 raise OperatorError(f"{directory.name} has stopped, or has left this node")
             if not source_may_continue(runtime.read_commitment(directory), is_revoked=False):
                 raise _Busy(f"another node may have its memory, so {directory.name} takes no command for now")

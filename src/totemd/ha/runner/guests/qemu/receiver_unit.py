@@ -17,6 +17,7 @@ from totemd.ha.host_files import SHUTDOWN_UNIT, update
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import runtime
 from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
+from totemd.host.paths import path_exists
 
 _INHERITED: Final = re.compile(
     r"(Limit|CPU|NUMA|IO|BlockIO|Memory|Allowed|Startup|Tasks|OOM|ManagedOOM|Syslog|Log(Level|Rate)|Environment)\w*"
@@ -124,7 +125,7 @@ def start(guest: str) -> None:
 
 def stop(guest: str) -> None:
     """End the guest's receiver on this host, if there is one."""
-    if runtime.receiver_directory(guest).exists():
+    if path_exists(runtime.receiver_directory(guest)):
         systemctl("stop", "--job-mode=ignore-dependencies", name_of(guest))
         # A stop between two keepers runs no script.
         for cgroup in cgroups.find([name_of(guest)]):

@@ -23,6 +23,7 @@ from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.host import netlink, usage
+from totemd.host.paths import path_exists
 
 QEMU_OVERHEAD_MIB: Final = 64
 _PERMANENT: Final = 0x80
@@ -113,6 +114,6 @@ async def relay(order: Order) -> Reply:
         if data := await keeper.recv(MESSAGE_BYTES_MAX):
             return decode(Reply, data)
     # A confirmed receiver gets a new keeper.
-    if (directory / "arrival").exists():
+    if path_exists(directory / "arrival"):
         return Reply(Verdict.SILENT, "its receiver has not answered")
     return Reply(Verdict.GONE, "its receiver has ended")

@@ -23,6 +23,7 @@ from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.host.clock import boot_time
+from totemd.host.paths import path_exists
 from totemd.host.portability import drop_cached_pages
 from totemd.host.resources import read_boot_id
 from totemd.record import record, replace
@@ -176,7 +177,7 @@ class StateFile:
 
     def undo_interrupted(self, qemu: Qemu) -> None:
         """Let the guest continue if a save has paused it, and was then killed."""
-        if self._partial.exists():
+        if path_exists(self._partial):
             qemu.unpause()
             self.abandon()
 

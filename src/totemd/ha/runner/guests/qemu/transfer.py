@@ -11,6 +11,7 @@ from typing import Any, Final
 from totemd.ha.runner.guests.qemu import attachment, channel, diskless, jobs
 from totemd.ha.runner.guests.qemu.jobs import Busy
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.host.paths import path_exists
 from totemd.record import record, replace
 
 REPORT_S: Final = 0.25
@@ -129,7 +130,7 @@ def has_arrived(qemu: Qemu, wait_s: float = 0) -> bool:
         time.sleep(_POLL_S)
     # The source must not end if, for example, `cont` on a monitor has let the receiver run without disks.
     attachment.require_stopped_guest(qemu)
-    if (qemu.directory / _KEY_FILE).exists():
+    if path_exists(qemu.directory / _KEY_FILE):
         _forget_key(qemu)
     return True
 

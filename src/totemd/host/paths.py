@@ -1,0 +1,44 @@
+"""Tests of paths that tell "it is not there" from "that is unknown".
+
+From Python 3.14 on, `Path.exists` and its relatives answer False after any error, so the state on a failing disk would
+count as absent. These functions raise OSError instead, on every version.
+"""
+
+import errno
+import stat
+from pathlib import Path
+from typing import Final
+
+_ABSENT: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+def path_exists(path: Path) -> bool:
+    """Return whether the path leads to a file of any type."""
+    return _mode(path) is not None
+
+
+def path_is_file(path: Path) -> bool:
+    """Return whether the path leads to a regular file."""
+    return stat.S_ISREG(_mode(path) or 0)
+
+
+def path_is_dir(path: Path) -> bool:
+    """Return whether the path leads to a directory."""
+    return stat.S_ISDIR(_mode(path) or 0)
+
+
+def path_is_symlink(path: Path) -> bool:
+    """Return whether the path itself is a symbolic link."""
+    return stat.S_ISLNK(_mode(path, follow_symlinks=False) or 0)
+
+
+def _mode(path: Path, *, follow_symlinks: bool = True) -> int | None:
+    try:
+        return path.stat(follow_symlinks=follow_symlinks).st_mode
+    except OSError as error:
+        if error.errno not in _ABSENT:
+            raise
+        return None
+    except ValueError:
+        # No file has a name with a null byte, or one that cannot be encoded.
+        return None

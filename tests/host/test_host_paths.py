@@ -1,0 +1,71 @@
+"""A path that cannot be examined does not count as absent, on any version of Python."""
+
+import ast
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from totemd.admin.replica_setup import put_aside
+from totemd.daemon.start_files import last_committed
+from totemd.host.paths import path_exists, path_is_dir, path_is_file, path_is_symlink
+from totemd.witness.storage import Storage
+
+SOURCE = Path(__file__).parents[2] / "src"
+CHECKS = {
+    path_exists: os.path.exists,
+    path_is_file: os.path.isfile,
+    path_is_dir: os.path.isdir,
+    path_is_symlink: os.path.islink,
+}
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_known_answers_are_those_of_the_standard_library(tmp_path, check):
+    (tmp_path / "file").touch()
+    (tmp_path / "directory").mkdir()
+    os.mkfifo(tmp_path / "fifo")
+    links = {"to-file": "file", "to-directory": "directory", "dangling": "missing", "loop": "loop"}
+    for name, target in links.items():
+        (tmp_path / name).symlink_to(target)
+    for name in ("file", "directory", "fifo", "missing", "file/below", "null\0byte", "\ud800", *links):
+        assert check(tmp_path / name) is CHECKS[check](tmp_path / name), name
+
+
+def fail(monkeypatch, number, *functions):
+    def refuse(*_arguments, **_options):
+        raise OSError(number, os.strerror(number))
+
+    for function in functions:
+        monkeypatch.setattr(os, function, refuse)
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.EACCES, errno.ESTALE, errno.ENOTCONN, errno.ENOMEM])
+@pytest.mark.parametrize("ask", [*CHECKS, last_committed, put_aside])
+def test_an_error_is_not_an_answer(tmp_path, ask, number):
+    with pytest.MonkeyPatch.context() as patch:
+        fail(patch, number, "stat", "lstat")
+        with pytest.raises(OSError, match=os.strerror(number)):
+            ask(tmp_path)
+
+
+@pytest.mark.parametrize("read", [put_aside, lambda directory: Storage(directory, print)], ids=["replica", "witness"])
+def test_a_directory_that_cannot_be_listed_is_not_empty(tmp_path, read):
+    with pytest.MonkeyPatch.context() as patch:
+        fail(patch, errno.EIO, "listdir", "scandir")
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+            read(tmp_path)
+
+
+def test_the_source_does_not_use_the_methods_that_hide_errors():
+    methods = {"exists", "is_file", "is_dir", "is_symlink"}
+    # An entry of os.scandir does raise errors.
+    allowed = {"os.path.exists", "entry.is_dir"}
+    found = [
+        f"{file}:{node.lineno}"
+        for file in SOURCE.rglob("*.py")
+        for node in ast.walk(ast.parse(file.read_bytes()))
+        if isinstance(node, ast.Attribute) and node.attr in methods and ast.unparse(node) not in allowed
+    ]
+    assert not found, "use totemd.host.paths"
