@@ -209,4 +209,4 @@ image-test: test-bytecode
 	$(BIN)/pytest --suite system tests/image $(PYTEST_ARGS)
 
 clean:
-	rm -rf $(VENV) .venv-compiled build/compiled build/man build/completion build/site build/mutate build/kernels build/image build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled .venv-default build/compiled build/man build/completion build/site build/mutate build/kernels build/image build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -93,7 +93,7 @@ def test_importing_a_probe_does_not_run_it():
         assert not [node for node in body[1:] if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)], name
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
+@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14", "3.15"])
 def test_each_requirement_is_locked_for_each_python_of_the_forge(python):
     assert f'"{python}"' in (ROOT / ".github/workflows/ci.yml").read_text()
 

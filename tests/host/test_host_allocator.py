@@ -60,16 +60,19 @@ from totemd.host.allocator import keep_memory, reserve_huge_pages
 keep_memory(48 << 20)
 reserve_huge_pages(40 << 20)
 for line in open("/proc/self/smaps"):
-    if line.startswith("Rss:"):
+    if not line.split()[0].endswith(":"):
+        # Python 3.15 asks for huge pages for its own arenas, which lie elsewhere.
+        is_heap = "[heap]" in line
+    elif line.startswith("Rss:"):
         resident_kib = line.split()[1]
-    elif line.startswith("VmFlags:") and "hg" in line.split():
+    elif is_heap and line.startswith("VmFlags:") and "hg" in line.split():
         print(resident_kib)
 """
 
 
 def test_an_idle_process_uses_no_page_that_could_become_huge() -> None:
     done = subprocess.run([sys.executable, "-c", IDLE], capture_output=True, text=True, check=True)
-    assert set(done.stdout.split()) <= {"0"}
+    assert set(done.stdout.split()) == ({"0"} if os.path.exists("/sys/kernel/mm/transparent_hugepage") else set())
 
 
 TRIMMED = """

@@ -44,7 +44,7 @@ def test_processes_agree_whatever_their_hash_seeds() -> None:
         assert digests(sys.executable, hash_seed) == mine
 
 
-@pytest.mark.parametrize("version", ["3.11", "3.12", "3.13"])
+@pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14", "3.15"])
 def test_versions_of_python_agree(version: str) -> None:
     python = _find_python(version)
     if python is None:

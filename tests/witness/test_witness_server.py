@@ -80,8 +80,10 @@ async def test_a_full_witness_needs_little_memory(witness, nursery, build, limit
         results = [await one.ask(), await two.ask(Action.CLAIM), await one.ask(Action.CLAIM)]
         assert results == [Result.OK, Result.OK, Result.HELD]
     peak_kib = int(Path(f"/proc/{witness.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
-    # Later versions of Python need up to 5 MiB more, just to import trio, ssl and cryptography.
-    if sys.version_info >= (3, 12):
+    # Later versions of Python need more, just to import trio, ssl and cryptography.
+    if sys.version_info >= (3, 15):
+        limit_mib += 10
+    elif sys.version_info >= (3, 12):
         limit_mib += 5
     assert peak_kib < limit_mib * 1024
 
