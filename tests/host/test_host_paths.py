@@ -3,13 +3,18 @@
 import ast
 import errno
 import os
+import re
 from pathlib import Path
 
 import pytest
 
+from totemd.admin.files.sources import _open_database
 from totemd.admin.replica_setup import put_aside
+from totemd.daemon.managed.provisional_files import load_provisional
 from totemd.daemon.start_files import last_committed
-from totemd.host.paths import path_exists, path_is_dir, path_is_file, path_is_symlink
+from totemd.files.store.conflict_copies import ConflictCopies
+from totemd.ha.host_files import drop_ins
+from totemd.host.paths import find_paths, path_exists, path_is_dir, path_is_file, path_is_symlink
 from totemd.witness.storage import Storage
 
 SOURCE = Path(__file__).parents[2] / "src"
@@ -50,8 +55,43 @@ def test_an_error_is_not_an_answer(tmp_path, ask, number):
             ask(tmp_path)
 
 
-@pytest.mark.parametrize("read", [put_aside, lambda directory: Storage(directory, print)], ids=["replica", "witness"])
+@pytest.mark.parametrize("pattern", ["*", ".*", "*.d/*", "*.d/a.conf", "x.d/*.conf", "*/*/*", "none/*", "[xy].?"])
+def test_a_pattern_finds_what_glob_finds(tmp_path, pattern):
+    for name in ("x.d/a.conf", "x.d/b.conf", "x.d/below/c", "y.d/.hidden", "file.d", ".dot"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    (tmp_path / "link.d").symlink_to("x.d")
+    (tmp_path / "dangling.d").symlink_to("missing")
+    assert sorted(find_paths(tmp_path, pattern)) == sorted(tmp_path.glob(pattern))
+
+
+def test_a_pattern_leaves_out_what_the_user_may_not_read(tmp_path):
+    (tmp_path / "file").touch()
+    with pytest.MonkeyPatch.context() as patch:
+        fail(patch, errno.EACCES, "listdir")
+        assert list(find_paths(tmp_path, "*")) == []
+
+
+def test_an_import_does_not_ignore_a_log_that_it_cannot_examine(tmp_path):
+    # The database's name fits the file system, but the name of its log does not.
+    database = tmp_path / ("d" * os.pathconf(tmp_path, "PC_NAME_MAX"))
+    database.touch()
+    with pytest.raises(OSError, match=os.strerror(errno.ENAMETOOLONG)):
+        _open_database(database)
+
+
+READERS = {
+    "replica": put_aside,
+    "witness": lambda directory: Storage(directory, print),
+    "addresses": load_provisional,
+    "guards": lambda _directory: drop_ins(),
+    "secrets": lambda directory: ConflictCopies(directory).erase(re.compile(".*")),
+}
+
+
+@pytest.mark.parametrize("read", READERS.values(), ids=READERS)
 def test_a_directory_that_cannot_be_listed_is_not_empty(tmp_path, read):
+    (tmp_path / "aside").mkdir()
     with pytest.MonkeyPatch.context() as patch:
         fail(patch, errno.EIO, "listdir", "scandir")
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):
@@ -59,7 +99,7 @@ def test_a_directory_that_cannot_be_listed_is_not_empty(tmp_path, read):
 
 
 def test_the_source_does_not_use_the_methods_that_hide_errors():
-    methods = {"exists", "is_file", "is_dir", "is_symlink"}
+    methods = {"exists", "is_file", "is_dir", "is_symlink", "glob", "rglob"}
     # An entry of os.scandir does raise errors.
     allowed = {"os.path.exists", "entry.is_dir"}
     found = [

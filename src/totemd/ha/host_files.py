@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.mounts.table import mount_point
-from totemd.host.paths import path_exists
+from totemd.host.paths import find_paths, path_exists
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 """A random id of this host. /etc/machine-id would not do: hosts that were cloned from one image often share it."""
@@ -119,7 +119,7 @@ def hold_path(name: str, unit: str = "*") -> Path:
 
 
 def remove_holds(unit: str) -> None:
-    for file in guard_path(unit).parent.glob(f"{HOLD_PREFIX}*"):
+    for file in find_paths(guard_path(unit).parent, f"{HOLD_PREFIX}*"):
         file.unlink(missing_ok=True)
 
 
@@ -168,7 +168,7 @@ def install_guard(unit: str, text: str, outlasting: Sequence[str] = ()) -> None:
 
 def drop_ins() -> list[Path]:
     """Return the paths of the systemd drop-ins that totemd has installed for highly available services."""
-    return list(UNITS.glob(f"*.d/{DROP_IN}"))
+    return list(find_paths(UNITS, f"*.d/{DROP_IN}"))
 
 
 def read_guards() -> dict[str, str]:
@@ -193,7 +193,7 @@ def remove_guard(unit: str) -> None:
         remove_drop_in(guard_path(unit))
         (CLAIMS / unit).unlink(missing_ok=True)
         if path_exists(CLAIMS) and not any(path_exists(guard_path(other)) for other in os.listdir(CLAIMS)):
-            for path in (LIBVIRT_HOOK, *UNITS.glob(f"*.d/{SUPERVISOR_DROP_IN}")):
+            for path in (LIBVIRT_HOOK, *find_paths(UNITS, f"*.d/{SUPERVISOR_DROP_IN}")):
                 remove_drop_in(path)
 
 

@@ -1,11 +1,14 @@
 """Tests of paths that tell "it is not there" from "that is unknown".
 
-From Python 3.14 on, `Path.exists` and its relatives answer False after any error, so the state on a failing disk would
-count as absent. These functions raise OSError instead, on every version.
+From Python 3.14 on, `Path.exists` and its relatives answer False after any error, and `Path.glob` finds nothing. The
+state on a failing disk would then count as absent. These functions raise OSError instead, on every version.
 """
 
 import errno
+import fnmatch
+import os
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +33,28 @@ def path_is_dir(path: Path) -> bool:
 def path_is_symlink(path: Path) -> bool:
     """Return whether the path itself is a symbolic link."""
     return stat.S_ISLNK(_mode(path, follow_symlinks=False) or 0)
+
+
+def find_paths(directory: Path, pattern: str) -> Iterator[Path]:
+    """Yield the paths below `directory` that match a pattern such as `*.d/*.conf`, in which `**` is not special.
+
+    Leave out the directories that this user may not read.
+    """
+    first, _, rest = pattern.partition("/")
+    try:
+        if any(wildcard in first for wildcard in "*?["):
+            names = fnmatch.filter(os.listdir(directory), first)
+        else:
+            names = [first] if path_exists(directory / first) else []
+    except OSError as error:
+        if error.errno not in _ABSENT and not isinstance(error, PermissionError):
+            raise
+        return
+    for name in names:
+        if rest:
+            yield from find_paths(directory / name, rest)
+        else:
+            yield directory / name
 
 
 def _mode(path: Path, *, follow_symlinks: bool = True) -> int | None:

@@ -30,6 +30,7 @@ from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without
 from totemd.diagnosis.names import event_text, node_label, node_list, with_names
 from totemd.diagnosis.older import author
 from totemd.errors import printable
+from totemd.host.paths import find_paths
 from totemd.naming import Phrase, abbreviated
 from totemd.presentation.findings import sentence
 from totemd.presentation.render import latency_text, loss_text
@@ -53,7 +54,7 @@ PAGES: Final = Path(__file__).parent / "pages"
 FILES: Final = {
     "page.css": "text/css",
     "icon.svg": "image/svg+xml",
-    **{script.name: "text/javascript" for script in PAGES.glob("*.js")},
+    **{script.name: "text/javascript" for script in find_paths(PAGES, "*.js")},
 }
 
 BODY_BYTES_MAX: Final = 1000

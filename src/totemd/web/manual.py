@@ -9,7 +9,7 @@ import trio
 from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
-from totemd.host.paths import path_is_dir
+from totemd.host.paths import find_paths, path_is_dir
 from totemd.web.callers import ANONYMOUS, Caller
 from totemd.web.view import Query, ViewResult, message_page
 
@@ -77,7 +77,7 @@ def manual_url(link: str) -> str:
 
 @cache
 def _pages() -> frozenset[str]:
-    return frozenset(path.stem for path in DOCS.glob("*.md"))
+    return frozenset(path.stem for path in find_paths(DOCS, "*.md"))
 
 
 @cache

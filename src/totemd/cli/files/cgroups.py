@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.host.mounts import each_mount
-from totemd.host.paths import path_exists
+from totemd.host.paths import find_paths, path_exists
 
 PREFIX: Final = "totemd-lock-"
 
@@ -98,6 +98,6 @@ def destroy_abandoned() -> None:
     """Remove the child cgroups left behind by `totemctl lock` commands that died, and kill the processes in them."""
     parent = own_cgroup()
     with suppress(OSError):
-        for path in () if parent is None else parent.glob(f"{PREFIX}*"):
+        for path in () if parent is None else find_paths(parent, f"{PREFIX}*"):
             with suppress(OSError):
                 Cgroup(path).destroy()

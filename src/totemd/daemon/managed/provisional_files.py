@@ -11,6 +11,7 @@ from typing import Final
 
 from totemd.daemon.managed.node_files import PUBLIC, remove, write_file
 from totemd.errors import DamagedFile
+from totemd.host.paths import find_paths
 from totemd.host.state import read_file
 from totemd.managed.editing.provisional import ProvisionalAddress
 
@@ -22,7 +23,7 @@ _CONTENT: Final = re.compile(rb"([!-z]+)\n([!-z]+)\n")
 def load_provisional(state_dir: Path) -> list[ProvisionalAddress]:
     """Return the node addresses that this host has stored locally, and that are not yet committed to corosync.conf."""
     found = []
-    for file in sorted(state_dir.glob("address-*")):
+    for file in sorted(find_paths(state_dir, "address-*")):
         name = _NAME.fullmatch(file.name)
         if name is None or (data := read_file(file, _FILE_SIZE_MAX)) is None:
             continue

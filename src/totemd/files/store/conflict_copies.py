@@ -13,7 +13,7 @@ from typing import Final
 
 from totemd.files.core.entry import Entry
 from totemd.files.erasures import shred
-from totemd.host.paths import path_is_file, path_is_symlink
+from totemd.host.paths import find_paths, path_is_dir, path_is_file, path_is_symlink
 from totemd.host.state import sync_directory
 
 NAMED_MAX: Final = 10
@@ -61,10 +61,9 @@ class ConflictCopies:
     def erase(self, paths: re.Pattern[str]) -> None:
         """Overwrite and remove the copies of the files whose paths match. Raise OSError if that fails."""
         self.flush()
-        for directory in self._top.glob("aside/*/"):
-            for copy in list(directory.rglob("*")):
-                is_file = path_is_file(copy) and not path_is_symlink(copy)
-                if is_file and paths.fullmatch(f"/{copy.relative_to(directory)}"):
+        for directory in filter(path_is_dir, find_paths(self._top, "aside/*")):
+            for copy in _files_below(directory):
+                if paths.fullmatch(f"/{copy.relative_to(directory)}"):
                     shred(copy)
 
     def _unused_directory(self) -> Path:
@@ -85,6 +84,21 @@ class ConflictCopies:
                 raise
             # No retry would help. Beside the directory, the name cannot be that of another copy.
             _write(directory.with_name(f"{directory.name}.file-{entry.ident}"), entry.data, self._top)
+
+
+def _files_below(top: Path) -> list[Path]:
+    """Return the regular files in a tree, without following links. Raise OSError if a part cannot be read."""
+    files = []
+    unseen = list(top.iterdir())
+    while unseen:
+        path = unseen.pop()
+        if path_is_symlink(path):
+            continue
+        if path_is_dir(path):
+            unseen += path.iterdir()
+        elif path_is_file(path):
+            files.append(path)
+    return files
 
 
 def _write(target: Path, data: bytes, top: Path) -> None:

@@ -43,7 +43,7 @@ from totemd.ha.core.model.warning_kinds import MISSING
 from totemd.ha.host_files import ServiceFiles, update
 from totemd.ha.mounts import table
 from totemd.host.clock import clock
-from totemd.host.paths import path_exists, path_is_file
+from totemd.host.paths import find_paths, path_exists, path_is_file
 from totemd.host.service_manager import notify_service_manager
 from totemd.host.wakeup import Wakeup
 
@@ -394,7 +394,7 @@ def _note_service(name: str, service: str) -> None:
     own = _note(name, "service")
     own.write_text(service)
     latest_ns = 0
-    for note in RUN.glob(".*.service"):
+    for note in find_paths(RUN, ".*.service"):
         with suppress(FileNotFoundError):
             latest_ns = max(latest_ns, note.stat().st_mtime_ns)
     os.utime(own, ns=(latest_ns + 1, latest_ns + 1))
@@ -404,7 +404,7 @@ def wait_for_users(name: str) -> None:
     """Let the service's later resources stop first. A kill ends all units at once, and systemd orders only jobs."""
     with suppress(FileNotFoundError):
         own = _note(name, "service")
-        for other in RUN.glob(".*.service"):
+        for other in find_paths(RUN, ".*.service"):
             is_later = other.stat().st_mtime_ns > own.stat().st_mtime_ns and other.read_text() == own.read_text()
             if is_later and (user := _recorded(other.stem[1:])):
                 deadline = time.monotonic() + user.times_s["stop-timeout"]

@@ -17,6 +17,7 @@ from totemd.ha.host_files import RUN
 from totemd.host import netlink
 from totemd.host.clock import clock
 from totemd.host.netlink import Assignment
+from totemd.host.paths import find_paths
 
 RESET_S: Final = 0.1
 """The longest time for which the reset of connections may delay a removal."""
@@ -55,7 +56,7 @@ def read_marker(ip: str) -> Marker | None:
 
 def marked() -> list[str]:
     """Return the floating addresses that may be on this host."""
-    return [path.stem for path in RUN.glob("*.address")]
+    return [path.stem for path in find_paths(RUN, "*.address")]
 
 
 def remove_floating(ips: Iterable[str], *, resets: bool = False) -> None:

@@ -23,7 +23,7 @@ from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import PROBE, Unit, is_manageable, template_of
 from totemd.ha.runner.watches.shared_mount import SharedMount
 from totemd.host.clock import clock
-from totemd.host.paths import path_is_symlink
+from totemd.host.paths import find_paths, path_is_symlink
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread, retry_in_thread
 
@@ -700,7 +700,7 @@ def _modification_times(paths: Iterable[str]) -> dict[str, int]:
 
 def _read_aliases(directories: Iterable[str]) -> dict[str, str]:
     declared = defaultdict(set)
-    for file in (file for directory in directories for file in Path(directory).glob("*.service")):
+    for file in (file for directory in directories for file in find_paths(Path(directory), "*.service")):
         with suppress(OSError):
             for names in (
                 () if path_is_symlink(file) else re.findall(rb"^\s*Alias\s*=(.*)", file.read_bytes(), re.MULTILINE)

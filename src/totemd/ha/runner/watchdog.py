@@ -16,7 +16,7 @@ from typing import Final
 
 from totemd.ha.host_files import RUN, update
 from totemd.host.architecture import IOCTL_READ
-from totemd.host.paths import path_exists
+from totemd.host.paths import find_paths, path_exists
 
 DEVICE: Final = Path("/dev/watchdog0")
 
@@ -67,7 +67,7 @@ def _logged_noboot(root: Path) -> list[bytes]:
 
 def _configured_noboot(root: Path) -> list[bytes]:
     places = ("lib", "usr/lib", "usr/local/lib", "run", "etc")
-    files = {file.name: file for place in places for file in (root / place).glob("modprobe.d/*.conf")}
+    files = {file.name: file for place in places for file in find_paths(root / place, "modprobe.d/*.conf")}
     values: list[bytes] = []
     for file in (*(files[name] for name in sorted(files)), root / "proc/cmdline"):
         with suppress(FileNotFoundError):

@@ -10,7 +10,7 @@ from typing import Final
 from totemd.ha.core.local.stalls import Device, DrbdCounters
 from totemd.ha.storage.drbd import resource
 from totemd.ha.storage.drbd.core import Connection
-from totemd.host.paths import path_exists
+from totemd.host.paths import find_paths, path_exists
 
 BLOCK: Final = Path("/sys/class/block")
 QUEUES: Final = Path("/sys/kernel/debug/block")
@@ -94,7 +94,7 @@ def _has_uncounted_requests(name: str) -> bool:
     # debugfs may be absent, or locked down.
     with suppress(OSError):
         for pattern in ("requeue_list", "hctx*/dispatch", "hctx*/busy"):
-            if any(_REQUEST.search(queue.read_bytes()) for queue in (QUEUES / name).glob(pattern)):
+            if any(_REQUEST.search(queue.read_bytes()) for queue in find_paths(QUEUES / name, pattern)):
                 return True
     return False
 

@@ -13,6 +13,7 @@ from totemd.ha.core.model.observation import Observation, present
 from totemd.ha.definitions import Unsafe, require_service
 from totemd.ha.storage.drbd.layout import backing_disks
 from totemd.host.mounts import each_mount
+from totemd.host.paths import find_paths
 
 BLOCK: Final = Path("/sys/block")
 QUERY_S: Final = 20.0
@@ -54,7 +55,7 @@ def look(group: str) -> Observation:
 def _refuse_system_group(group: str) -> None:
     devices = list(active_volumes(group))
     for device in devices:
-        devices.extend(holder.name for holder in (BLOCK / device).glob("holders/*"))
+        devices.extend(holder.name for holder in find_paths(BLOCK / device, "holders/*"))
     uses = [(mount.source, mount.path) for mount in each_mount() if mount.path in _SYSTEM]
     swaps = Path("/proc/swaps").read_text(errors="replace").split("\n")[1:-1]
     uses += [(line.split()[0], "swap") for line in swaps]

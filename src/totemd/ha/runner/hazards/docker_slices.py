@@ -15,6 +15,7 @@ from totemd.ha.runner.supervisors import guards
 from totemd.ha.runner.supervisors.claims import Supervisor
 from totemd.ha.runner.supervisors.listing import list_covered
 from totemd.ha.runner.supervisors.proposals import may_hand_over
+from totemd.host.paths import find_paths
 from totemd.host.processes import cgroup_processes
 
 
@@ -48,11 +49,11 @@ def _endangered_scopes() -> list[Path]:
     """Return the cgroups of the docker containers in all slices that a shutdown stops."""
     root = Path(cgroups.root())
     scopes: list[Path] = []
-    slices = list(root.glob("*.slice"))
+    slices = list(find_paths(root, "*.slice"))
     for one in slices:
-        slices += one.glob("*.slice")
+        slices += find_paths(one, "*.slice")
         if one != root / "system.slice":
-            scopes += one.glob("docker-*.scope")
+            scopes += find_paths(one, "docker-*.scope")
     return scopes
 
 

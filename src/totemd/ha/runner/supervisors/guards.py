@@ -11,7 +11,7 @@ from totemd.errors import OperatorError
 from totemd.ha import host_files, programs
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.commands import stamp
-from totemd.host.paths import path_exists
+from totemd.host.paths import find_paths, path_exists
 
 RELOAD_S: Final = 60.0
 
@@ -86,7 +86,7 @@ def order_docker_scopes(scopes: Collection[str], existing: Collection[str]) -> N
     """Make a shutdown stop these scopes after the services, and forget those that no longer exist. Raises OSError."""
     drop_in = host_files.supervisor_drop_in
     with host_files.SUPERVISOR_LOCK:
-        for path in list(host_files.UNITS.glob(f"docker-*.scope.d/{host_files.SUPERVISOR_DROP_IN}")):
+        for path in list(find_paths(host_files.UNITS, f"docker-*.scope.d/{host_files.SUPERVISOR_DROP_IN}")):
             if path.parent.stem not in existing:
                 host_files.remove_drop_in(path)
         # The last service may have been removed in the meantime.

@@ -19,6 +19,7 @@ from totemd.ha.runner.guests.qemu.diskless import OWN_FILES, PLACEHOLDER, Immova
 from totemd.ha.runner.guests.qemu.drives import UNATTACHED
 from totemd.ha.runner.guests.qemu.hardware import Cpu
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.host.paths import find_paths
 from totemd.record import replace
 
 SCRIPT_S: Final = 60.0
@@ -207,7 +208,7 @@ def _insert(qemu: Qemu, slot: Slot, node: str) -> None:
 
 def _link_files(plan: Plan) -> None:
     directory = Path(plan.directory)
-    for path in (directory / "qmp", *(directory / OWN_FILES).glob("*")):
+    for path in (directory / "qmp", *find_paths(directory / OWN_FILES, "*")):
         link = Path(plan.runtime_directory, path.name)
         link.unlink(missing_ok=True)
         link.hardlink_to(path)

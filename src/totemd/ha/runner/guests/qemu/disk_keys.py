@@ -17,7 +17,7 @@ from typing import Final
 
 from totemd.ha.host_files import HOST_ID
 from totemd.host.mounts import Mount, device_text, each_mount
-from totemd.host.paths import path_exists
+from totemd.host.paths import find_paths, path_exists
 from totemd.host.resources import read_boot_id
 
 SYS: Final = Path("/sys")
@@ -132,7 +132,7 @@ def _of_mapping(device: Path, uuid: str) -> Iterator[str]:
         part = ""
     elif partition := re.match(r"part(\d+)-", uuid):
         part = f"{PART}{partition[1]}"
-    below = {key for slave in device.glob("slaves/*") for key in _of_device(slave.resolve())}
+    below = {key for slave in find_paths(device, "slaves/*") for key in _of_device(slave.resolve())}
     return (key + part for key in sorted(below))
 
 
