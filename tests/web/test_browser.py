@@ -530,9 +530,13 @@ def test_a_log_outlasts_an_error_and_ends_with_the_login(page, cluster, hosts):
 
 
 def test_a_services_page_leads_with_its_state_and_has_its_history(page, cluster, hosts):
+    # The earlier tests have made the admin a busy author, whose changes of several services share one event.
+    with blocking.connect(cluster.nodes[0].socket) as client:
+        author = client.token_create("rarely-used", "admin")
     for name in ("web", "other"):
-        cluster.api("PUT", f"/services/{name}", {"units": [f"{name}.service"], "prefer": [2], "grace_s": 60})
-    cluster.api("POST", "/services/web/move", {"nodeid": 3})
+        definition = {"units": [f"{name}.service"], "prefer": [2], "grace_s": 60}
+        cluster.api("PUT", f"/services/{name}", definition, role=author)
+    cluster.api("POST", "/services/web/move", {"nodeid": 3}, role=author)
     page.set_viewport_size(LAPTOP)
     log_in(page, cluster, "/services?name=web")
     page.locator("#events", has_text="move web to tope").wait_for()
