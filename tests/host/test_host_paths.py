@@ -12,9 +12,10 @@ from totemd.admin.files.sources import _open_database
 from totemd.admin.replica_setup import put_aside
 from totemd.daemon.managed.provisional_files import load_provisional
 from totemd.daemon.start_files import last_committed
+from totemd.errors import MachineError
 from totemd.files.store.conflict_copies import ConflictCopies
 from totemd.ha.host_files import drop_ins
-from totemd.host.paths import find_paths, path_exists, path_is_dir, path_is_file, path_is_symlink
+from totemd.host.paths import find_paths, find_visible_paths, path_exists, path_is_dir, path_is_file, path_is_symlink
 from totemd.witness.storage import Storage
 
 SOURCE = Path(__file__).parents[2] / "src"
@@ -47,7 +48,7 @@ def fail(monkeypatch, number, *functions):
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EACCES, errno.ESTALE, errno.ENOTCONN, errno.ENOMEM])
-@pytest.mark.parametrize("ask", [*CHECKS, last_committed, put_aside])
+@pytest.mark.parametrize("ask", [*CHECKS, last_committed])
 def test_an_error_is_not_an_answer(tmp_path, ask, number):
     with pytest.MonkeyPatch.context() as patch:
         fail(patch, number, "stat", "lstat")
@@ -56,20 +57,28 @@ def test_an_error_is_not_an_answer(tmp_path, ask, number):
 
 
 @pytest.mark.parametrize("pattern", ["*", ".*", "*.d/*", "*.d/a.conf", "x.d/*.conf", "*/*/*", "none/*", "[xy].?"])
-def test_a_pattern_finds_what_glob_finds(tmp_path, pattern):
+@pytest.mark.parametrize("find", [find_paths, find_visible_paths])
+def test_a_pattern_finds_what_glob_finds(tmp_path, find, pattern):
     for name in ("x.d/a.conf", "x.d/b.conf", "x.d/below/c", "y.d/.hidden", "file.d", ".dot"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
     (tmp_path / "link.d").symlink_to("x.d")
     (tmp_path / "dangling.d").symlink_to("missing")
-    assert sorted(find_paths(tmp_path, pattern)) == sorted(tmp_path.glob(pattern))
+    assert sorted(find(tmp_path, pattern)) == sorted(tmp_path.glob(pattern))
 
 
-def test_a_pattern_leaves_out_what_the_user_may_not_read(tmp_path):
-    (tmp_path / "file").touch()
+@pytest.mark.parametrize("pattern", ["*", "below/*"])
+def test_a_report_leaves_out_only_what_the_user_may_not_read(tmp_path, pattern):
+    (tmp_path / "below").mkdir()
+    (tmp_path / "below/file").touch()
     with pytest.MonkeyPatch.context() as patch:
         fail(patch, errno.EACCES, "listdir")
-        assert list(find_paths(tmp_path, "*")) == []
+        assert list(find_visible_paths(tmp_path, pattern)) == []
+        with pytest.raises(PermissionError):
+            list(find_paths(tmp_path, pattern))
+        fail(patch, errno.EIO, "listdir")
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+            list(find_visible_paths(tmp_path, pattern))
 
 
 def test_an_import_does_not_ignore_a_log_that_it_cannot_examine(tmp_path):
@@ -89,13 +98,15 @@ READERS = {
 }
 
 
-@pytest.mark.parametrize("read", READERS.values(), ids=READERS)
-def test_a_directory_that_cannot_be_listed_is_not_empty(tmp_path, read):
+@pytest.mark.parametrize("number", [errno.EIO, errno.EACCES, errno.EPERM])
+@pytest.mark.parametrize("reader", READERS)
+def test_a_directory_that_cannot_be_listed_is_not_empty(tmp_path, reader, number):
     (tmp_path / "aside").mkdir()
+    expected = MachineError if reader == "addresses" else OSError
     with pytest.MonkeyPatch.context() as patch:
-        fail(patch, errno.EIO, "listdir", "scandir")
-        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
-            read(tmp_path)
+        fail(patch, number, "listdir", "scandir")
+        with pytest.raises(expected, match=os.strerror(number)):
+            READERS[reader](tmp_path)
 
 
 def test_the_source_does_not_use_the_methods_that_hide_errors():

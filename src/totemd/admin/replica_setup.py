@@ -25,7 +25,7 @@ from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
 from totemd.host import container
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.host.mounts import each_mount
-from totemd.host.paths import path_exists, path_is_dir, path_is_symlink
+from totemd.host.paths import find_paths, path_exists, path_is_symlink
 from totemd.host.state import DEFAULT_STATE_DIR
 from totemd.host.web.settings import KEY as WEB_KEY
 
@@ -132,9 +132,7 @@ def _was_set_up(state: Path) -> bool:
 
 def put_aside(state: Path) -> None:
     """Move the SQLite database of the shared files, with its auxiliary files, into a new subdirectory of `state`."""
-    # Not glob, which hides errors: the old replica would then stay in use.
-    paths = state.iterdir() if path_is_dir(state) else ()
-    found = sorted(path for path in paths if path.name.startswith("files.sqlite"))
+    found = sorted(find_paths(state, "files.sqlite*"))
     if found:
         aside = state / time.strftime("separated-%Y%m%d-%H%M%S")
         aside.mkdir(mode=0o700)

@@ -14,7 +14,7 @@ from totemd.errors import TotemdError
 from totemd.host import usage
 from totemd.host.addresses import interfaces_with, neighbours
 from totemd.host.own_units import own_units
-from totemd.host.paths import find_paths, path_exists, path_is_dir
+from totemd.host.paths import find_visible_paths, path_exists, path_is_dir
 from totemd.host.shortage.failures import SHORTAGES, Shortages
 from totemd.host.shortage.tasks import has_free_tasks
 from totemd.host.web.expiry import published_expiry, published_lifetime_s
@@ -94,15 +94,17 @@ class Inspection:
 
     def _files(self, configuration: Configuration) -> Iterator[Path]:
         file = Path(configuration.file)
-        yield from (file, Path("/etc/hosts"), *find_paths(file.parent, "uidgid.d/*"))
+        yield from (file, Path("/etc/hosts"), *find_visible_paths(file.parent, "uidgid.d/*"))
         for settings in (configuration.seal, configuration.transport.knet):
             if settings is not None and settings.keyfile is not None:
                 yield Path(settings.keyfile)
-        yield from (self._state_dir, *find_paths(self._state_dir, "*"), *find_paths(self._state_dir, "changes/*"))
+        yield self._state_dir
+        yield from find_visible_paths(self._state_dir, "*")
+        yield from find_visible_paths(self._state_dir, "changes/*")
 
     def _faults(self, running: Running) -> Iterator[dict[str, object]]:
         configuration = running.configuration
-        state = [path for pattern in _STATE_FILES for path in find_paths(self._state_dir, pattern)]
+        state = [path for pattern in _STATE_FILES for path in find_visible_paths(self._state_dir, pattern)]
         if not path_is_dir(self._state_dir):
             yield fault("state_missing", self._state_dir)
         elif os.statvfs(self._state_dir).f_flag & os.ST_RDONLY:

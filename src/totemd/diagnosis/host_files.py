@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from totemd.diagnosis.finding import Finding, found
-from totemd.host.paths import find_paths, path_is_dir
+from totemd.host.paths import find_visible_paths, path_is_dir
 
 
 def access_fault(directory: Path) -> Finding | None:
@@ -21,7 +21,9 @@ def access_fault(directory: Path) -> Finding | None:
             return None
         if os.statvfs(directory).f_flag & os.ST_RDONLY:
             return found("disk.read_only", directory=str(directory))
-        for path in (directory, *sorted(find_paths(directory, "*")), *sorted(find_paths(directory, "changes/*"))):
+        files = sorted(find_visible_paths(directory, "*"))
+        changes = sorted(find_visible_paths(directory, "changes/*"))
+        for path in (directory, *files, *changes):
             if (fault := _file_fault(path, directory)) is not None:
                 return fault
         return write_fault(directory, 1)

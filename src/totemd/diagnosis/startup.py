@@ -28,7 +28,7 @@ from totemd.errors import AddressAway, BadPacket, DamagedFile, MachineError, Ope
 from totemd.host.addresses import may_bind
 from totemd.host.configuration import DEFAULT_FILE, read_configuration
 from totemd.host.core_files import disable_core_dumps
-from totemd.host.paths import find_paths, path_exists
+from totemd.host.paths import find_visible_paths, path_exists
 from totemd.host.start_error import read_start_error
 from totemd.host.state import DEFAULT_STATE_DIR, read_file
 from totemd.ipc.native.events import history_map
@@ -54,7 +54,7 @@ class HostFiles:
     @cached_property
     def configuration(self) -> Configuration | None:
         """The configuration that the daemon would start with, or None if it has no usable one."""
-        ids = [file.name.removeprefix("ringid_") for file in find_paths(self.state_dir, "ringid_*")]
+        ids = [file.name.removeprefix("ringid_") for file in find_visible_paths(self.state_dir, "ringid_*")]
         for node in (self._node, *ids[:1]):
             with suppress(OperatorError, MachineError):
                 committed = committed_change(self.state_dir)
@@ -211,7 +211,7 @@ def why_not_running(error: CannotConnect, config: str, state_dir: Path | str | N
         return fault
     host = HostFiles(config, state_dir_of(config, state_dir))
     with suppress(OSError):
-        if not path_exists(Path(config)) and not any(find_paths(host.state_dir, "ringid_*")):
+        if not path_exists(Path(config)) and not any(find_visible_paths(host.state_dir, "ringid_*")):
             return found("file.no_cluster", path=config)
     try:
         configuration = host.configuration or read_configuration(config, None)

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.host.paths import find_paths, path_is_dir
+from totemd.host.paths import find_visible_paths, path_is_dir
 from totemd.host.processes import cgroup_processes, is_frozen
 from totemd.host.shortage.crashes import recent_crashes
 from totemd.host.web.failure import published_failure
@@ -21,7 +21,7 @@ def own_units() -> list[dict[str, object]]:
     """Return the state of the daemon's unit and of the others; none if the caller is not the daemon's unit."""
     if (own := _own_cgroup()) is None:
         return []
-    wanted = {link.name for directory in _SETTINGS for link in find_paths(directory, "*.wants/*.service")}
+    wanted = {link.name for directory in _SETTINGS for link in find_visible_paths(directory, "*.wants/*.service")}
     return [
         {
             "name": name,

@@ -1,7 +1,7 @@
 """Tests of paths that tell "it is not there" from "that is unknown".
 
-From Python 3.14 on, `Path.exists` and its relatives answer False after any error, and `Path.glob` finds nothing. The
-state on a failing disk would then count as absent. These functions raise OSError instead, on every version.
+After any error, `Path.glob` finds nothing from Python 3.12 on, and `Path.exists` and its relatives answer False from
+3.14 on. The state on a failing disk would then count as absent. These functions raise OSError on every version.
 """
 
 import errno
@@ -36,10 +36,16 @@ def path_is_symlink(path: Path) -> bool:
 
 
 def find_paths(directory: Path, pattern: str) -> Iterator[Path]:
-    """Yield the paths below `directory` that match a pattern such as `*.d/*.conf`, in which `**` is not special.
+    """Yield the paths below `directory` that match a pattern such as `*.d/*.conf`, in which `**` is not special."""
+    return _find(directory, pattern, _ABSENT)
 
-    Leave out the directories that this user may not read.
-    """
+
+def find_visible_paths(directory: Path, pattern: str) -> Iterator[Path]:
+    """Like `find_paths`, but leave out the directories that this user may not read. Only for reports."""
+    return _find(directory, pattern, (*_ABSENT, errno.EACCES, errno.EPERM))
+
+
+def _find(directory: Path, pattern: str, ignored_errors: tuple[int, ...]) -> Iterator[Path]:
     first, _, rest = pattern.partition("/")
     try:
         if any(wildcard in first for wildcard in "*?["):
@@ -47,12 +53,12 @@ def find_paths(directory: Path, pattern: str) -> Iterator[Path]:
         else:
             names = [first] if path_exists(directory / first) else []
     except OSError as error:
-        if error.errno not in _ABSENT and not isinstance(error, PermissionError):
+        if error.errno not in ignored_errors:
             raise
         return
     for name in names:
         if rest:
-            yield from find_paths(directory / name, rest)
+            yield from _find(directory / name, rest, ignored_errors)
         else:
             yield directory / name
 

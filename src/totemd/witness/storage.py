@@ -5,8 +5,6 @@ public key, and voting state.
 """
 
 import errno
-import fnmatch
-import os
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -19,6 +17,7 @@ import msgpack
 
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.clock import clock
+from totemd.host.paths import find_paths
 from totemd.host.resources import disk_problem
 from totemd.host.state import read_file, replace_file, sync_directory
 from totemd.limits import WITNESS_CLUSTERS_MAX
@@ -129,9 +128,8 @@ class Storage:
         self._clusters: dict[bytes, _Cluster] = {}
         # The previous process may have died between renaming a file and syncing the directory.
         sync_directory(directory)
-        # Not glob, which hides errors: `add` would then replace a state that is there.
-        for name in sorted(fnmatch.filter(os.listdir(directory), "[0-9a-f]" * 2 * IDENT_SIZE + SUFFIX)):
-            cluster = _Cluster(directory, bytes.fromhex(name.removesuffix(SUFFIX)))
+        for file in sorted(find_paths(directory, "[0-9a-f]" * 2 * IDENT_SIZE + SUFFIX)):
+            cluster = _Cluster(directory, bytes.fromhex(file.name.removesuffix(SUFFIX)))
             cluster.load()
             self._clusters[cluster.witness_id] = cluster
             if cluster.problem:

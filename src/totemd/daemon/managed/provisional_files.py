@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.daemon.managed.node_files import PUBLIC, remove, write_file
-from totemd.errors import DamagedFile
+from totemd.errors import DamagedFile, MachineError
 from totemd.host.paths import find_paths
 from totemd.host.state import read_file
 from totemd.managed.editing.provisional import ProvisionalAddress
@@ -22,8 +22,12 @@ _CONTENT: Final = re.compile(rb"([!-z]+)\n([!-z]+)\n")
 
 def load_provisional(state_dir: Path) -> list[ProvisionalAddress]:
     """Return the node addresses that this host has stored locally, and that are not yet committed to corosync.conf."""
+    try:
+        files = sorted(find_paths(state_dir, "address-*"))
+    except OSError as error:
+        raise MachineError(f"cannot read {state_dir}: {error.strerror}") from error
     found = []
-    for file in sorted(find_paths(state_dir, "address-*")):
+    for file in files:
         name = _NAME.fullmatch(file.name)
         if name is None or (data := read_file(file, _FILE_SIZE_MAX)) is None:
             continue
