@@ -17,6 +17,7 @@ from totemd.ha import host_files
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.activation import presence
+from totemd.host.processes import cgroup_processes
 from totemd_lab.booted.node import _unified_hierarchy
 from totemd_lab.requirements import require
 from totemd_lab.waiting import wait_until
@@ -105,6 +106,26 @@ def test_a_kill_reaches_forking_processes_in_nested_cgroups_and_no_others(reques
         wait_until(lambda: "populated 0" in (top / "cgroup.events").read_text(), 20)
         for directory, _, _ in os.walk(top, topdown=False):
             os.rmdir(directory)
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.ENOMEM])
+@pytest.mark.parametrize("failing", ["os.scandir", "builtins.open", "pathlib.Path.read_bytes"])
+def test_a_shortage_never_hides_the_processes_of_a_cgroup(tmp_path, monkeypatch, failing, number):
+    def refuse(*_arguments, **_options):
+        raise OSError(number, os.strerror(number))
+
+    # As in version 1, there is no cgroup.events.
+    for unit, pids in {"busy.service": "7\n", "empty.service": ""}.items():
+        (tmp_path / unit / "child").mkdir(parents=True)
+        (tmp_path / unit / "child/cgroup.procs").write_text(pids)
+    monkeypatch.setattr(cgroups, "root", lambda: str(tmp_path))
+    units = ["busy.service", "empty.service"]
+    assert list(cgroups.populated(units)) == ["busy.service"]
+    assert cgroup_processes(str(tmp_path / "removed.service")) == set()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(failing, refuse)
+        populated = sorted(cgroups.populated(units))
+    assert populated == units
 
 
 @pytest.mark.parametrize("failing", range(4))

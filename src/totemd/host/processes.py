@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.host.clock import suspended_s
+from totemd.host.shortage.failures import lacking, unless_shortage
 
 EXAMINED_MAX: Final = 64
 """How many processes of a cgroup are examined for a stop by a signal."""
@@ -101,13 +102,19 @@ def _read(path: str) -> bytes:
 
 
 def cgroup_processes(cgroup: str) -> set[int]:
-    """Return the processes in a cgroup and its descendants."""
+    """Return the processes in a cgroup and its descendants. Raise OSError if a shortage may hide some."""
     found: set[int] = set()
-    for directory, _, _ in os.walk(cgroup):
-        with suppress(OSError):
+    for directory, _, _ in os.walk(cgroup, onerror=_raise_shortage):
+        with unless_shortage():
             found.update(map(int, _read(f"{directory}/cgroup.procs").split()))
     # 0 stands for a process in another pid namespace.
     return found - {0}
+
+
+def _raise_shortage(error: OSError) -> None:
+    # The other errors come from cgroups that have been removed.
+    if lacking(error):
+        raise error
 
 
 def is_frozen(cgroup: str) -> bool:
