@@ -17,7 +17,6 @@ from totemd.ha import host_files
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.activation import presence
-from totemd.host.processes import cgroup_processes
 from totemd_lab.booted.node import _unified_hierarchy
 from totemd_lab.requirements import require
 from totemd_lab.waiting import wait_until
@@ -121,11 +120,25 @@ def test_a_shortage_never_hides_the_processes_of_a_cgroup(tmp_path, monkeypatch,
     monkeypatch.setattr(cgroups, "root", lambda: str(tmp_path))
     units = ["busy.service", "empty.service"]
     assert list(cgroups.populated(units)) == ["busy.service"]
-    assert cgroup_processes(str(tmp_path / "removed.service")) == set()
+    assert not cgroups.may_have_processes(str(tmp_path / "removed.service"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(failing, refuse)
         populated = sorted(cgroups.populated(units))
     assert populated == units
+
+
+def test_a_cgroup_that_cannot_be_read_does_not_hold_up_the_kill_of_another(tmp_path, monkeypatch):
+    def read(path):
+        if "unreadable" in path:
+            raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+        return b"7\n"
+
+    (tmp_path / "unreadable").mkdir()
+    killed = []
+    monkeypatch.setattr("totemd.host.processes._read", read)
+    monkeypatch.setattr(cgroups, "kill_together", killed.extend)
+    cgroups.kill_each(str(tmp_path))
+    assert killed == [7]
 
 
 @pytest.mark.parametrize("failing", range(4))

@@ -14,7 +14,8 @@ from totemd.daemon.managed.provisional_files import load_provisional
 from totemd.daemon.start_files import last_committed
 from totemd.errors import MachineError
 from totemd.files.store.conflict_copies import ConflictCopies
-from totemd.ha.host_files import drop_ins
+from totemd.ha import host_files
+from totemd.ha.admin import own_shell
 from totemd.host.paths import find_paths, find_visible_paths, path_exists, path_is_dir, path_is_file, path_is_symlink
 from totemd.witness.storage import Storage
 
@@ -93,7 +94,7 @@ READERS = {
     "replica": put_aside,
     "witness": lambda directory: Storage(directory, print),
     "addresses": load_provisional,
-    "guards": lambda _directory: drop_ins(),
+    "guards": lambda _directory: host_files.drop_ins(),
     "secrets": lambda directory: ConflictCopies(directory).erase(re.compile(".*")),
 }
 
@@ -107,6 +108,25 @@ def test_a_directory_that_cannot_be_listed_is_not_empty(tmp_path, reader, number
         fail(patch, number, "listdir", "scandir")
         with pytest.raises(expected, match=os.strerror(number)):
             READERS[reader](tmp_path)
+
+
+def test_another_units_private_directory_does_not_hide_the_guards_from_a_user(tmp_path, monkeypatch):
+    def stat(path, **options):
+        if "private.service.d/" in str(path):
+            raise OSError(errno.EACCES, os.strerror(errno.EACCES))
+        return real_stat(path, **options)
+
+    for unit in ("private", "web"):
+        (tmp_path / f"{unit}.service.d").mkdir()
+    (tmp_path / "web.service.d" / host_files.DROP_IN).touch()
+    checked = []
+    real_stat = os.stat
+    monkeypatch.setattr(host_files, "UNITS", tmp_path)
+    monkeypatch.setattr(host_files, "RUN", tmp_path)
+    monkeypatch.setattr(own_shell, "check", lambda _name, units: checked.extend(units))
+    monkeypatch.setattr(os, "stat", stat)
+    own_shell.check_host()
+    assert checked == ["web.service"]
 
 
 def test_the_source_does_not_use_the_methods_that_hide_errors():

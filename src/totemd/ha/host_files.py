@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.mounts.table import mount_point
-from totemd.host.paths import find_paths, path_exists
+from totemd.host.paths import find_paths, find_visible_paths, path_exists
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 """A random id of this host. /etc/machine-id would not do: hosts that were cloned from one image often share it."""
@@ -166,14 +166,18 @@ def install_guard(unit: str, text: str, outlasting: Sequence[str] = ()) -> None:
     remove_holds(unit)
 
 
-def drop_ins() -> list[Path]:
-    """Return the paths of the systemd drop-ins that totemd has installed for highly available services."""
-    return list(find_paths(UNITS, f"*.d/{DROP_IN}"))
+def drop_ins(*, only_visible: bool = False) -> list[Path]:
+    """Return the paths of the systemd drop-ins that totemd has installed for highly available services.
+
+    A directory that this user may not read is an error, unless `only_visible` is set.
+    """
+    find = find_visible_paths if only_visible else find_paths
+    return list(find(UNITS, f"*.d/{DROP_IN}"))
 
 
-def read_guards() -> dict[str, str]:
+def read_guards(*, only_visible: bool = False) -> dict[str, str]:
     """Return the text of each installed drop-in, by unit."""
-    return {path.parent.stem: path.read_text(errors="replace") for path in drop_ins()}
+    return {path.parent.stem: path.read_text(errors="replace") for path in drop_ins(only_visible=only_visible)}
 
 
 def guarded_service(text: str) -> str:

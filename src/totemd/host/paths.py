@@ -41,7 +41,7 @@ def find_paths(directory: Path, pattern: str) -> Iterator[Path]:
 
 
 def find_visible_paths(directory: Path, pattern: str) -> Iterator[Path]:
-    """Like `find_paths`, but leave out the directories that this user may not read. Only for reports."""
+    """Like `find_paths`, but leave out the directories that this user may not read. Only for reports and advice."""
     return _find(directory, pattern, (*_ABSENT, errno.EACCES, errno.EPERM))
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final
 
 from totemd.host.clock import suspended_s
-from totemd.host.shortage.failures import lacking, unless_shortage
 
 EXAMINED_MAX: Final = 64
 """How many processes of a cgroup are examined for a stop by a signal."""
@@ -101,20 +100,18 @@ def _read(path: str) -> bytes:
         return file.readall()
 
 
-def cgroup_processes(cgroup: str) -> set[int]:
-    """Return the processes in a cgroup and its descendants. Raise OSError if a shortage may hide some."""
+def cgroup_processes(cgroup: str, errors: list[OSError] | None = None) -> set[int]:
+    """Return the processes in a cgroup and its descendants, as far as they can be read. Add failures to `errors`."""
+    if errors is None:
+        errors = []
     found: set[int] = set()
-    for directory, _, _ in os.walk(cgroup, onerror=_raise_shortage):
-        with unless_shortage():
+    for directory, _, _ in os.walk(cgroup, onerror=errors.append):
+        try:
             found.update(map(int, _read(f"{directory}/cgroup.procs").split()))
+        except OSError as error:
+            errors.append(error)
     # 0 stands for a process in another pid namespace.
     return found - {0}
-
-
-def _raise_shortage(error: OSError) -> None:
-    # The other errors come from cgroups that have been removed.
-    if lacking(error):
-        raise error
 
 
 def is_frozen(cgroup: str) -> bool:

@@ -73,7 +73,7 @@ def check_host() -> None:
     """Do the same for all that stops with this host's runner. This needs neither quorum nor the shared files."""
     # A user who cannot read these files cannot stop the runner either.
     with suppress(PermissionError):
-        for unit, text in host_files.read_guards().items():
+        for unit, text in host_files.read_guards(only_visible=True).items():
             name = host_files.guarded_service(text)
             if not path_exists(host_files.ServiceFiles(name).frozen):
                 check(name, [unit])

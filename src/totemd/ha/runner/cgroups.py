@@ -12,7 +12,7 @@ from typing import Final
 
 from totemd.ha.runner.units import template_of
 from totemd.host.processes import cgroup_processes, process_stat
-from totemd.host.shortage.failures import unless_shortage
+from totemd.host.shortage.failures import lacking
 
 KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
@@ -58,18 +58,19 @@ def processes(unit: str) -> set[int]:
 def populated(units: Collection[str]) -> Iterator[str]:
     """Yield those of the units that have a process, or that a shortage keeps from being examined."""
     for cgroup, name in find(units).items():
-        if _may_have_processes(cgroup):
+        try:
+            # Unlike cgroup.procs, this also counts a process that is exiting but still has its files open.
+            is_populated = b"populated 1" in Path(cgroup, "cgroup.events").read_bytes()
+        except OSError as error:
+            is_populated = bool(lacking(error)) or may_have_processes(cgroup)
+        if is_populated:
             yield name
 
 
-def _may_have_processes(cgroup: str) -> bool:
-    try:
-        with unless_shortage():
-            # Unlike cgroup.procs, this also counts a process that is exiting but still has its files open.
-            return b"populated 1" in Path(cgroup, "cgroup.events").read_bytes()
-        return bool(cgroup_processes(cgroup))
-    except OSError:
-        return True
+def may_have_processes(cgroup: str) -> bool:
+    """Return whether a cgroup or a descendant lists a process, or a shortage keeps it from being examined."""
+    errors: list[OSError] = []
+    return bool(cgroup_processes(cgroup, errors)) or any(map(lacking, errors))
 
 
 def kill(cgroup: str) -> None:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.supervisors.commands import stamp
 from totemd.ha.runner.supervisors.state_files import names_in, text_of
-from totemd.host.processes import cgroup_processes, process_name, process_stat
+from totemd.host.processes import process_name, process_stat
 
 SETTINGS: Final = Path("/etc/containers/storage.conf")
 DEFAULT_SETTINGS: Final = Path("/usr/share/containers/storage.conf")
@@ -75,7 +75,7 @@ class Store:
         monitors = (_parent(pid), earlier.monitor, *self._pid_files(container, "conmon.pid"))
         monitor = next((other for other in monitors if _is_monitor(other, container)), 0)
         cgroup = _own_cgroup(pid, container) or earlier.cgroup
-        return Trace(monitor, cgroup if cgroup and cgroup_processes(cgroup) else "")
+        return Trace(monitor, cgroup if cgroup and cgroups.may_have_processes(cgroup) else "")
 
 
 def _modified_ns(path: str) -> int:
