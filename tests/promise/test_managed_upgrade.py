@@ -9,7 +9,7 @@ from traffic import traffic
 
 from managed import agreed, change, check_equal, left, start_stores
 from totemd_lab.loopback import LoopbackCluster, Store, settled, wait_writable
-from totemd_lab.released import PRESENT, Installed
+from totemd_lab.released import PRESENT, SECOND_RELEASE, Installed
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
@@ -45,11 +45,15 @@ def test_upgrade_and_downgrade_under_load(
     release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """While the cluster is mixed, nodes of both versions change the configuration and the key."""
+    versions = [PRESENT]
+    # A daemon before 0.2.0 that starts beside busy newer ones takes a late admission for a permanent cut [CUT-2].
+    if release_with_files.commit != SECOND_RELEASE:
+        versions.append(release_with_files)
     with LoopbackCluster(tmp_path_factory.mktemp("g"), release_with_files.python) as cluster:
         hake, _, tope = cluster.form("hake", "ling", "tope")
         stores = cluster.start_stores() if release_with_files.is_previous else []
         with recorded(cluster) as recorders:
-            for installed in (PRESENT, release_with_files):
+            for installed in versions:
                 restart_under_load(cluster, stores, recorders, 0, installed)
                 change(tope, cluster.nodes)
                 restart_under_load(cluster, stores, recorders, 1, installed)
