@@ -20,6 +20,7 @@ from totemd.managed.join.messages import FIRST_MAX, Proof, Welcome, WitnessLogin
 from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 from totemd.witness.control import ask_server
 from totemd_lab.loopback import Witness
+from totemd_lab.places import PYTHON
 from totemd_lab.requirements import require_compiled
 
 pytestmark = [pytest.mark.trio, pytest.mark.realtime, pytest.mark.forked]
@@ -28,9 +29,6 @@ pytestmark = [pytest.mark.trio, pytest.mark.realtime, pytest.mark.forked]
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     with Witness(tmp_path_factory.mktemp("w")) as started:
-        # The first start may have compiled byte code, which would count towards the peak memory.
-        started.stop()
-        started.start()
         yield started
 
 
@@ -72,14 +70,20 @@ def new_cluster(witness, nursery):
 
 
 @pytest.mark.parametrize(("build", "limit_mib"), [("plain", 40), *slow(("compiled", 45))])
-async def test_a_full_witness_needs_little_memory(witness, nursery, build, limit_mib):
+async def test_a_full_witness_needs_little_memory(tmp_path, nursery, build, limit_mib):
+    python = sys.executable
     if build == "compiled":
         require_compiled()
-    for _ in range(WITNESS_CLUSTERS_MAX):
-        one, two = new_cluster(witness, nursery)
-        results = [await one.ask(), await two.ask(Action.CLAIM), await one.ask(Action.CLAIM)]
-        assert results == [Result.OK, Result.OK, Result.HELD]
-    peak_kib = int(Path(f"/proc/{witness.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+        python = PYTHON
+    with Witness(tmp_path, python) as witness:
+        # The first start may have compiled byte code, which would count towards the peak memory.
+        witness.stop()
+        witness.start()
+        for _ in range(WITNESS_CLUSTERS_MAX):
+            one, two = new_cluster(witness, nursery)
+            results = [await one.ask(), await two.ask(Action.CLAIM), await one.ask(Action.CLAIM)]
+            assert results == [Result.OK, Result.OK, Result.HELD]
+        peak_kib = int(Path(f"/proc/{witness.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
     # Later versions of Python need more, just to import trio, ssl and cryptography.
     if sys.version_info >= (3, 15):
         limit_mib += 10
