@@ -1,5 +1,6 @@
 """How the runner finds and ends a service's containers: by the kernel first, and whatever else the engine has."""
 
+import errno
 import json
 import os
 import shutil
@@ -26,6 +27,7 @@ from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.workload import SystemdWorkload
+from totemd.host import processes
 
 UNIT = "app.service"
 SHOP = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
@@ -473,6 +475,27 @@ def test_a_process_that_outlasts_the_main_one_in_its_cgroup_is_a_copy(host, monk
     tracked = host.track(Supervisor.PODMAN, WEB)
     observe(tracked)
     end(web)
+    assert observe(tracked).is_present
+    members.write_text("")
+    assert observe(tracked) == CLEAR
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.ENOMEM])
+def test_a_shortage_does_not_make_the_runner_forget_the_cgroup_of_a_container(host, monkeypatch, number):
+    def read(path, real_read=processes._read):
+        if path.endswith("/cgroup.procs"):
+            raise OSError(number, os.strerror(number))
+        return real_read(path)
+
+    monkeypatch.setattr(podman_store.cgroups, "root", lambda: f"{host.root}/cgroup")
+    web = host.podman("web")
+    members = host.write("cgroup/id-web.scope/cgroup.procs", str(host.run("id-web").pid))
+    tracked = host.track(Supervisor.PODMAN, WEB)
+    observe(tracked)
+    end(web)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(processes, "_read", read)
+        assert observe(tracked).is_present
     assert observe(tracked).is_present
     members.write_text("")
     assert observe(tracked) == CLEAR
