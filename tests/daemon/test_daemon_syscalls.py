@@ -4,6 +4,7 @@ import ctypes
 import errno
 import gc
 import mmap
+import multiprocessing
 import os
 import select
 import socket
@@ -324,18 +325,31 @@ def test_c_leaks_no_references(valid):
     ]
     watched = [None, True, False, good, bad, *good, *(one for _, arguments in calls for one in arguments)]
     rounds = 500
+    module = c_syscalls()
 
     def counts_after_calls():
         for name, arguments in calls * rounds:
             with suppress(OSError, TypeError, OverflowError):
-                getattr(c_syscalls(), name)(*arguments)
+                getattr(module, name)(*arguments)
             into.clear()
         gc.collect()
         return [sys.getallocatedblocks(), *map(sys.getrefcount, watched)]
 
-    before = counts_after_calls()
+    def measure():
+        # Garbage of earlier tests can take several collections to go.
+        gc.freeze()
+        writer.send((counts_after_calls(), counts_after_calls()))
+
+    # The counts cover the whole process, so take them in a child, which has no other threads.
+    reader, writer = multiprocessing.Pipe(duplex=False)
+    child = multiprocessing.get_context("fork").Process(target=measure, daemon=True)
+    with reader, writer:
+        child.start()
+        child.join()
+        assert child.exitcode == 0
+        before, after = reader.recv()
     # A wrong reference count adds up in every round.
-    assert counts_after_calls() == pytest.approx(before, abs=rounds // 2)
+    assert after == pytest.approx(before, abs=rounds // 2)
 
 
 @pytest.mark.slow
