@@ -308,6 +308,7 @@ def test_bad_arguments_raise(valid, name):
             getattr(c_syscalls(), name)(*bad)
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_c_leaks_no_references(valid):
     own, data, _, (good,) = valid["send_to_many"]
     into, bad = valid["receive_many"][1], (good[0], None)
