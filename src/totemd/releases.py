@@ -35,7 +35,7 @@ def release_of(version: str) -> Release:
 
 
 CURRENT: Final = release_of(__version__)
-PREVIOUS: Final = Release(0, 5)
+PREVIOUS: Final = Release(0, 6)
 """The oldest release beside which this one's stores, runners and questions work."""
 ASSUMED: Final = Release(0, 4)
 """What a node counts as if no member remembers it: the last release whose daemons remember no versions."""

@@ -21,7 +21,7 @@ from totemd.config.schema import Reload, Status
 from totemd.errors import ServiceError
 from totemd.host import logs
 from totemd.ipc.native.access import Credentials, Level
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.wire.packets import HoldCancel, PacketType, encode_hold_cancel
 from worlds.detector_world import cut_off, form_anew, went_on_without
 from worlds.reloading_world import ReloadingWorld

@@ -25,7 +25,7 @@ from totemd.daemon.batching import (
 )
 from totemd.daemon.driver import Driver
 from totemd.daemon.stalls import Stalls
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.sequencing.state import Term
 from worlds.node_world import World
 

@@ -8,8 +8,9 @@ import pytest
 
 from totemd.client.errors import Refused
 from totemd.documents import encode
-from totemd.ha.admin import Admin, defining
+from totemd.ha.admin import defining
 from totemd.ha.admin.access import Access
+from totemd.ha.admin.operations import Admin
 from totemd.ha.admin.storage import with_disks_to_fence
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Resources
 from totemd.ha.core.model.inquiries import Assessment

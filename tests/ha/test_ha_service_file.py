@@ -13,9 +13,10 @@ from totemd.admin.service_files import node_names, with_node_ids
 from totemd.client.errors import Refused
 from totemd.client.records import Votes
 from totemd.documents import InvalidDocument, encode
-from totemd.ha.admin import Admin, access
+from totemd.ha.admin import access
 from totemd.ha.admin.applying import submit_file
 from totemd.ha.admin.file_plan import FileProposal
+from totemd.ha.admin.operations import Admin
 from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
 from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport

@@ -19,7 +19,7 @@ BY_DIRECTORY: Final = {
     "packaging": ("tests/packaging", "tests/compiled", "tests/docs"),
     "protocol": ("tests/protocol", "tests/docs"),
 }
-FOR_ALL_SOURCE: Final = ("tests/test_structure.py", "tests/test_moved.py")
+FOR_ALL_SOURCE: Final = ("tests/test_structure.py",)
 
 
 def _git(*words: str) -> str:

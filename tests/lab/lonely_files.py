@@ -6,12 +6,12 @@ from contextlib import ExitStack
 from functools import partial
 
 import trio
-from totemd.filestore.disk import Disk
-from totemd.filestore.server import SOCKET_NAME, Server
-from totemd.filestore.store import FileStore
 
 from fake_daemon import NODES, STATUS, FakeDaemon
 from totemd import __version__
+from totemd.files.store.disk import Disk
+from totemd.files.store.server import SOCKET_NAME, Server
+from totemd.files.store.store import FileStore
 
 # A released version runs this module too, so it uses the former import paths above. Its server takes no hooks.
 try:

@@ -18,7 +18,8 @@ from totemd.client import blocking, open_files
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.files.trust import root_only
-from totemd.ha.admin import Admin, judgement
+from totemd.ha.admin import judgement
+from totemd.ha.admin.operations import Admin
 from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.inquiries import Assessment, LogAnswer
 from totemd.ha.core.model.observation import (

@@ -89,7 +89,7 @@ CORES = {
         " files/store/reads/restart.py files/store/locks/presence.py files/store/conflict_copies.py"
         " files/store/secrets files/store/tables/erasing.py files/erasures.py files/rescued.py"
         " files/store/tables/thinning.py",
-        "files sim protocol/test_frozen_announcements.py test_moved.py",
+        "files sim protocol/test_frozen_announcements.py",
         "files/store",
     ),
     # ha/core has the lifecycle, the placement, and the model with its conditions, entries and observations.

@@ -9,7 +9,7 @@ from totemd.node import contenders
 from totemd.node.contenders import Contenders
 from totemd.ownership.runners import RUNNERS
 from totemd.services.cpg import EndpointState
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import pytest
 from totemd.sim.history import Configured, Delivered, Ended
 from totemd.totem.api import MembershipKind
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import RING_SEQ_MARGIN, State
+from totemd.totem.membership.state import RING_SEQ_MARGIN, State
 from totemd.totem.ordering import traffic
 from totemd.wire.packets import PacketType
 from worlds.node_world import World

@@ -15,7 +15,7 @@ from totemd.node.presence import Presence, expect_keepalive
 from totemd.node.voting import BOUND_FILE, NodeVoting
 from totemd.services.cpg.events import CpgMember
 from totemd.services.pauses import PAUSE_MAX_S
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from worlds.small_configuration import small_configuration
 
 BASE = small_configuration("10.0.0.1", "10.0.0.2", "10.0.0.3")

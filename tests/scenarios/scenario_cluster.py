@@ -23,8 +23,9 @@ from totemd.services.cpg import CpgDelivered, EndpointState
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
 from totemd.sim.render import configuration_line, datagram_line
 from totemd.totem.api import RingMembership
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.effects import Broadcast, PersistRingSeq, Unicast
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.packets import Mcast, PacketType, decode_packet, unbundled
 

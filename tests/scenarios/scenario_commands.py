@@ -12,8 +12,8 @@ from scenario_cluster import Loss, Member, ScenarioWorld
 from totemd.errors import ServiceError
 from totemd.ids import NO_RING, NodeId, RingId
 from totemd.sim.render import effect_line, state_line, timers_line
-from totemd.totem.core import State
 from totemd.totem.effects import Log
+from totemd.totem.membership.state import State
 from totemd.wire.packets import (
     GUARANTEE_AGREED,
     LEAVE_SENDER,

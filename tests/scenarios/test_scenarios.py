@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from scenario_commands import BadCommand, Scenario
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 
 HERE = Path(__file__).resolve().parent
 PROMPT = "> "

@@ -21,7 +21,7 @@ from totemd.sim.administrator.world import AdministeredWorld
 from totemd.sim.history import End, QuorumChanged
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.verbs import leave
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 
 pytestmark = [pytest.mark.long, pytest.mark.simulation]
 

@@ -6,7 +6,7 @@ from totemd.errors import OperatorError
 from totemd.sim import verbs
 from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import preset
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -12,8 +12,8 @@ import pytest
 from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
 from totemd.totem.api import RingMembership
-from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, PersistRingSeq, RingEffect, Unicast
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.packets import decode_packet, unbundled
 

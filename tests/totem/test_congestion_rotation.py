@@ -4,7 +4,7 @@ from itertools import product
 from math import inf
 from random import Random
 
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import gaps, rotation
 from totemd.totem.ordering.sending import send_queued
 from totemd.totem.ordering.state import Outgoing

@@ -9,9 +9,9 @@ import pytest
 from totemd.ids import RingId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import State
 from totemd.totem.effects import PersistRingSeq
 from totemd.totem.membership import gather, last_will, stored_number
+from totemd.totem.membership.state import State
 from totemd.wire.packets import (
     FEATURE_LAST_WILL,
     JOIN_FRESH,

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from totemd.ids import RingId
-from totemd.totem.core import State
 from totemd.totem.membership import commit, recovery
+from totemd.totem.membership.state import State
 from totemd.wire.packets import (
     GUARANTEE_AGREED,
     GUARANTEE_APPOINTMENT,

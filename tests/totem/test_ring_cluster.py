@@ -9,7 +9,7 @@ import pytest
 
 from totemd.config.model import TotemParameters
 from totemd.totem.api import MembershipKind, RingMembership
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.wire.packets import LEAVE_SENDER, Join, decode_packet
 
 pytestmark = pytest.mark.slow

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from totemd.totem.core import State
 from totemd.totem.membership.farewell import ANSWER_S, TIMES
+from totemd.totem.membership.state import State
 from totemd.wire.packets import LEAVE_SENDER, Join, decode_packet, encode_join
 
 RingNetwork = Any

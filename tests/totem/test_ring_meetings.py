@@ -7,8 +7,8 @@ import pytest
 
 from totemd.config.model import TotemParameters
 from totemd.ids import NO_RING, NodeId, RingId
-from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, RingEffect, Unicast
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.packets import CommitEntry, CommitToken, Join, MergeDetect, OrfToken, Packet, decode_packet
 from worlds.nobody import Nobody

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from totemd.totem.core import State
 from totemd.totem.effects import Log
+from totemd.totem.membership.state import State
 from totemd.totem.ordering.flow import allowance
 from totemd.totem.ordering.sequence import precedes, precedes_or_equals
 from totemd.totem.ordering.window import Window

@@ -9,9 +9,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.effects import Broadcast, RingEffect, Unicast
 from totemd.totem.membership import gather, timeouts
+from totemd.totem.membership.state import State
 from totemd.wire.packets import LEAVE_SENDER, CommitToken, Join, decode_packet
 from worlds.nobody import Nobody
 

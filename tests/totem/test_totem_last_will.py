@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from totemd.totem.api import MembershipKind, RingMembership
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.wire.packets import FEATURE_LAST_WILL, Join, decode_packet, encode_join
 
 RingNetwork = Any

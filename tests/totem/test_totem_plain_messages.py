@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 import totemd.totem.ring
 from totemd.ids import NodeId, RingId
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
+from totemd.totem.membership.state import State
 from totemd.totem.ordering.fast_messages import take_in_order
 from totemd.totem.ring import Ring
 from totemd.wire.packets import Mcast, decode_packet, encode_mcast

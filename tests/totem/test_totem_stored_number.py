@@ -6,10 +6,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from totemd.config.model import TotemParameters
 from totemd.ids import RingId
 from totemd.node.held_effects import HeldEffects
-from totemd.totem.core import RING_SEQ_MARGIN, RING_SEQ_MAX, Core
+from totemd.totem.core import Core
 from totemd.totem.effects import PersistRingSeq, Unicast
 from totemd.totem.membership import stored_number
 from totemd.totem.membership.commit import RING_SEQ_STEP
+from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX
 from worlds.nobody import Nobody
 
 

@@ -14,7 +14,7 @@ from web_cluster import service_runners
 
 from totemd.client import open_files
 from totemd.client.errors import Refused
-from totemd.ha.admin import Proposal
+from totemd.ha.admin.defining import Proposal
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.settings import settings_of
 from totemd_lab.waiting import wait_for

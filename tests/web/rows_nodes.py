@@ -9,7 +9,8 @@ from web_cluster import service_runners
 
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
-from totemd.ha.admin import Admin, Proposal
+from totemd.ha.admin.defining import Proposal
+from totemd.ha.admin.operations import Admin
 from totemd_lab.loopback import settled, ticket
 from totemd_lab.waiting import wait_for, wait_until
 

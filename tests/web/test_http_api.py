@@ -21,7 +21,8 @@ from totemd.admin.session import Session
 from totemd.cli import ctl
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
-from totemd.ha.admin import Admin, Proposal
+from totemd.ha.admin.defining import Proposal
+from totemd.ha.admin.operations import Admin
 from totemd.ha.core.model.paths import DEFINITIONS, LOGS, ROOT
 from totemd.limits import API_ROLES
 from totemd.web.api import limits

@@ -10,13 +10,12 @@ from totemd.admin.service_watch import await_definitions, node_names
 from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.errors import OperatorError, printable
-from totemd.ha.admin import Operation as Change
-from totemd.ha.admin import summary
 from totemd.ha.admin.differences import DIGEST_LENGTH, ServiceDifference
 from totemd.ha.admin.file_plan import FilePlan, FileProposal
+from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.renaming import Renaming
-from totemd.ha.admin.requests import find_service
+from totemd.ha.admin.requests import find_service, summary
 from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse_all
 from totemd.ha.service_file.writing import export
 from totemd.ha.settings import BLANK

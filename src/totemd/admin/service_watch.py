@@ -7,8 +7,8 @@ from contextlib import suppress
 from totemd.admin.errors import CommandError
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused
-from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import judgement
+from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.record import replace

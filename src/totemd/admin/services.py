@@ -11,10 +11,12 @@ from totemd.admin.service_watch import await_definitions
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.errors import printable
-from totemd.ha.admin import Operation as Change
-from totemd.ha.admin import Proposal, find_service, order, own_shell
+from totemd.ha.admin import order, own_shell
+from totemd.ha.admin.defining import Proposal
 from totemd.ha.admin.moves import PlannedMove, outcomes
+from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview, warning_lines
+from totemd.ha.admin.requests import find_service
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.forecast.memory import overcommitted_now
 from totemd.ha.forecast.prediction import obstacle_without

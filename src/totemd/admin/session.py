@@ -20,7 +20,7 @@ from totemd.releases import is_too_old
 
 if TYPE_CHECKING:
     from totemd.client import Files
-    from totemd.ha.admin import Admin
+    from totemd.ha.admin.operations import Admin
 
 T = TypeVar("T")
 
@@ -109,7 +109,7 @@ class Session(ExitStack):
     @cached_property
     def services(self) -> "Admin":
         """The client for highly available services. Its results include the failure logs that the caller may read."""
-        from totemd.ha.admin import Admin
+        from totemd.ha.admin.operations import Admin
 
         return Admin(self.daemon, self.store, logs=True, in_shell=self.is_local)
 

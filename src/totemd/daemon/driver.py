@@ -16,7 +16,7 @@ from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.host.clock import OVERSLEEP_S, SLOWEST_RATE
 from totemd.node import Node
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 
 if TYPE_CHECKING:
     from totemd.daemon.net.knet_transport import KnetTransport

@@ -4,6 +4,4 @@
 the datagrams and their links. It monitors up to eight links to each node and uses those that work.
 """
 
-from totemd.knet.knet import Knet
-
-__all__ = ["Knet"]
+from totemd.knet.knet import Knet as Knet

@@ -2,6 +2,4 @@
 doing IO.
 """
 
-from totemd.node.node import Node
-
-__all__ = ["Node"]
+from totemd.node.node import Node as Node

@@ -17,7 +17,8 @@ from totemd.ownership.runners import RUNNER_ENTRY, RUNNERS
 from totemd.services.base import Listener
 from totemd.services.cpg import Cpg, EndpointState
 from totemd.services.votequorum.service import VoteQuorum
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
+from totemd.totem.membership.state import State
 
 
 class Contenders:

@@ -10,8 +10,8 @@ from totemd.node.effects import ReopenLogs
 from totemd.node.files import Files
 from totemd.node.registry import ServiceRegistry
 from totemd.node.unicast import UnorderedUnicasts
-from totemd.totem.core import State
 from totemd.totem.effects import Log
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.groups import SERVICE_GROUP, Buffer
 

@@ -94,7 +94,8 @@ from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, enc
 from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import RING_SEQ_MARGIN, Random
+from totemd.totem.core import Random
+from totemd.totem.membership.state import RING_SEQ_MARGIN
 from totemd.totem.ring import Ring
 from totemd.wire.cfg import RELOAD_RESULT_FUNCTION
 from totemd.wire.cpg import CpgFunction

@@ -20,7 +20,7 @@ from totemd.services.cpg import Cpg
 from totemd.services.cpg.events import CpgMember
 from totemd.services.votequorum.electorate import configured_device_votes
 from totemd.totem.capabilities import PAUSE_ABSENCE
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 
 # However long the daemon itself stalls, only one step passes. So its own stall does not use up the timeout.

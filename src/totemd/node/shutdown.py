@@ -8,7 +8,7 @@ from totemd.node.dismissal import Dismissal
 from totemd.node.effects import Exit
 from totemd.services.cpg import Cpg
 from totemd.services.votequorum.service import VoteQuorum
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from totemd.limits import IP_UDP_HEADERS
 from totemd.node.context import NodeContext
 from totemd.services.cpg import Cpg
 from totemd.totem import capabilities
-from totemd.totem.core import State
 from totemd.totem.effects import Unicast
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.packets import UnorderedUnicast, encode_unordered_unicast
 

@@ -16,7 +16,7 @@ from totemd.node.files import Files, Load
 from totemd.node.presence import Presence
 from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.votequorum.service import VoteQuorum
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 
 if TYPE_CHECKING:

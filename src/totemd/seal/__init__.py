@@ -5,25 +5,16 @@ any of its packets is accepted. The cryptography library is imported only when a
 unencrypted ring never load it.
 """
 
-from totemd.seal.datagram import OVERHEAD_BYTES, SESSION_SIZE
-from totemd.seal.keys import Key, KeyRing, new_key
-from totemd.seal.messages import CONTROL_SIZE_MAX, Credentials
-from totemd.seal.seal import Seal
-from totemd.seal.suite import SUITES
-from totemd.seal.verdict import ADMITTED, Reason, Verdict, refused
-
-__all__ = [
-    "ADMITTED",
-    "CONTROL_SIZE_MAX",
-    "OVERHEAD_BYTES",
-    "SESSION_SIZE",
-    "SUITES",
-    "Credentials",
-    "Key",
-    "KeyRing",
-    "Reason",
-    "Seal",
-    "Verdict",
-    "new_key",
-    "refused",
-]
+from totemd.seal.datagram import OVERHEAD_BYTES as OVERHEAD_BYTES
+from totemd.seal.datagram import SESSION_SIZE as SESSION_SIZE
+from totemd.seal.keys import Key as Key
+from totemd.seal.keys import KeyRing as KeyRing
+from totemd.seal.keys import new_key as new_key
+from totemd.seal.messages import CONTROL_SIZE_MAX as CONTROL_SIZE_MAX
+from totemd.seal.messages import Credentials as Credentials
+from totemd.seal.seal import Seal as Seal
+from totemd.seal.suite import SUITES as SUITES
+from totemd.seal.verdict import ADMITTED as ADMITTED
+from totemd.seal.verdict import Reason as Reason
+from totemd.seal.verdict import Verdict as Verdict
+from totemd.seal.verdict import refused as refused

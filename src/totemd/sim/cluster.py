@@ -33,7 +33,7 @@ from totemd.sim.simulation import CLEAR_S, Simulation, running
 from totemd.sim.stores import FileChecker
 from totemd.sim.trace import Trace
 from totemd.sim.witness.server import SimulatedWitness
-from totemd.totem.core import RING_SEQ_MARGIN, State
+from totemd.totem.membership.state import RING_SEQ_MARGIN, State
 from totemd.wire.witness import Request
 
 # Each simulation picks one. With a small value, the reserve runs out and new rings must wait for a disk write, which is

@@ -44,9 +44,9 @@ from totemd.sim.replicated import CONFIGURATION_EFFECTS, Replicated, stored_on
 from totemd.sim.seals import Seals
 from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.stores import FileChecker, SimulatedStore
-from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.last_will import NO_WILL
+from totemd.totem.membership.state import State
 from totemd.totem.membership.stored_number import stored_at_start
 from totemd.wire.packets import Join, decode_packet
 from totemd.wire.witness import Action, Request, Result

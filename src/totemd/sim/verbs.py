@@ -17,8 +17,8 @@ from totemd.sim.scarcity.streams import Stream
 from totemd.sim.wills import send_will
 from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import State
 from totemd.totem.membership.gather import give_up
+from totemd.totem.membership.state import State
 
 GUEST_PID: Final = 1_000_000
 """Short-lived simulated clients ("guests") get pids above this, so that they cannot collide with other clients."""

@@ -16,7 +16,7 @@ from totemd.totem.api import Upper
 from totemd.totem.budget import STRETCH_MAX, Budget
 from totemd.totem.detector.state import Detector
 from totemd.totem.effects import Broadcast, Log, RingEffect, Unicast
-from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Membership, State
+from totemd.totem.membership.state import RING_SEQ_MARGIN, Membership, State
 from totemd.totem.ordering.state import Ordering
 from totemd.totem.ordering.traffic import Traffic
 from totemd.totem.recorder import Recorder
@@ -24,8 +24,6 @@ from totemd.totem.records import MemberRecords
 from totemd.totem.sequencing.state import Sequencing
 from totemd.totem.stats import RingStats
 from totemd.wire.packets import PacketType
-
-__all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 
 Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""

@@ -16,12 +16,13 @@ from totemd.totem.api import Upper
 from totemd.totem.budget import DELAY_MIN_S
 from totemd.totem.capabilities import TOTEMD
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
+from totemd.totem.core import Core, Random
 from totemd.totem.detector import grants, heartbeats, rings, timeout_change, watch
 from totemd.totem.detector.state import Voting
 from totemd.totem.effects import RingEffect
 from totemd.totem.membership import commit, gather, last_will, merging, recovery, stored_number, timeouts
 from totemd.totem.membership.farewell import Farewell
+from totemd.totem.membership.state import RING_SEQ_MARGIN, State
 from totemd.totem.ordering import circulation, gaps, hold, receiving
 from totemd.totem.ordering.fast_messages import take_in_order
 from totemd.totem.ordering.state import Outgoing

@@ -10,7 +10,9 @@ from totemd import __version__
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.documents import decode
-from totemd.ha.admin import Admin, Proposal, inquiry
+from totemd.ha.admin import inquiry
+from totemd.ha.admin.defining import Proposal
+from totemd.ha.admin.operations import Admin
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES, LOGS
 from totemd.ha.settings import DEFAULTS, settings_of

@@ -10,7 +10,7 @@ import trio
 
 from lonely_files import LonelyFiles
 from totemd.cli.ctl import main
-from totemd.files.core.effects import PutAside
+from totemd.files.core.effects import SaveConflictCopies
 from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
 from totemd.files.store.unwritten import Unwritten
@@ -26,7 +26,7 @@ def synced(monkeypatch):
 
 
 def conflict(lonely, path, data):
-    effect = PutAside(((path, SimpleNamespace(data=data, ident=7)),))
+    effect = SaveConflictCopies(((path, SimpleNamespace(data=data, ident=7)),))
     trio.from_thread.run_sync(lonely.store._emit, effect, trio_token=lonely._token)
 
 

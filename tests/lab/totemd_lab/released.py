@@ -34,8 +34,8 @@ SIXTH_RELEASE = "be7dbbeba4d8f75ddb3cbf471c8e47297c007a1a"
 
 RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE)
 """The commits that users run. Their clients, stored data and daemons must work with every later commit."""
-PREVIOUS_RELEASE = RELEASES[-1]
-"""The only one whose stores and runners work beside the present ones."""
+PREVIOUS_RELEASE = "f24ab4475ad31896012c1596acc2b88b8a6a985d"
+"""Version 0.6.0. The only one whose stores and runners work beside the present ones."""
 
 ROOT = Path(__file__).parents[3]
 INSTALL_TIMEOUT_S = 150.0

@@ -3,7 +3,7 @@
 from totemd.sim.checkers import check_all
 from totemd.sim.history import Configured, Limits, QuorumChanged
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import RING_SEQ_MARGIN
+from totemd.totem.membership.state import RING_SEQ_MARGIN
 from worlds.node_world import World
 
 TOKEN_MS = 3000

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 from totemd.ids import NO_RING, RingId
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import State
 from totemd.totem.membership import gather
+from totemd.totem.membership.state import State
 from totemd.wire.packets import (
     ENCAPSULATED,
     GUARANTEE_AGREED,

@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 
 from totemd.config.model import TotemParameters
 from totemd.ids import RingId
-from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, Unicast
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.packets import (
     GUARANTEE_AGREED,

@@ -6,8 +6,8 @@ from types import SimpleNamespace as Stub
 
 import pytest
 
-from totemd.totem.core import State
 from totemd.totem.detector import grants
+from totemd.totem.membership.state import State
 
 NOW = 100.0
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 from watched_ring import HOP_S, WatchedRing
 
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ordering.sequence import MASK
 from totemd.totem.sequencing.state import PENDING_MAX
 from totemd.wire.packets import (

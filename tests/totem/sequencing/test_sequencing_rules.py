@@ -7,7 +7,7 @@ from watched_ring import HOP_S, WatchedRing
 
 from mutations import TESTED_MUTATIONS, planted
 from totemd.ids import RingId
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import gaps
 from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.totem.ordering.traffic import INITIAL_BYTES

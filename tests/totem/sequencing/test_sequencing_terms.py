@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from totemd.totem.core import State
 from totemd.totem.effects import Broadcast
+from totemd.totem.membership.state import State
 from totemd.wire.packets import HoldCancel, Mcast, decode_packet, unbundled
 from totemd.wire.sequencing import TOKEN_MARK, Submission
 from worlds.scripted_ring import BOTH, ROUND_TRIP_S, TICK_S, ScriptedNode, appointment, mcast, submission

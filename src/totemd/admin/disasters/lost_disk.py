@@ -8,7 +8,7 @@ from totemd.admin.operation import Declaration, Name, operation
 from totemd.admin.session import Session
 from totemd.client.records import sees_peer
 from totemd.errors import OperatorError, printable
-from totemd.ha.admin import find_service
+from totemd.ha.admin.requests import find_service
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.warning_kinds import MISJUDGED_DISK, OUTDATED_DISK, REPLICATION
 from totemd.ha.status import View

@@ -19,7 +19,7 @@ from totemd.client.records import Status
 from totemd.errors import printable
 from totemd.files.core.leases import GRACE, GRACE_S
 from totemd.files.reserved import WEB_KEY
-from totemd.ha.admin import Admin
+from totemd.ha.admin.operations import Admin
 from totemd.ha.status import ServiceStatus, View
 from totemd.ids import NodeId
 from totemd.managed.editing.restored import without_outside_votes

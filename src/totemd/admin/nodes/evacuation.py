@@ -12,8 +12,9 @@ from totemd.admin.service_units import has_runner
 from totemd.admin.services import warn_of_fallbacks
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.ha.admin import Admin, own_shell
+from totemd.ha.admin import own_shell
 from totemd.ha.admin.moves import outcomes
+from totemd.ha.admin.operations import Admin
 from totemd.ha.status import View
 from totemd.ids import NodeId
 

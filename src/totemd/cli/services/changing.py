@@ -11,9 +11,9 @@ from totemd.admin.operation import Operation
 from totemd.admin.services import ServiceChange
 from totemd.cli.services.parsers import TIMEOUT_S
 from totemd.cli.services.showing import open_session
-from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.moves import MoveMethod
 from totemd.ha.admin.preview import warning_lines
+from totemd.ha.admin.requests import find_service, summary
 from totemd.ha.forecast.results import Event
 from totemd.ha.status import ServiceStatus, by_text
 from totemd.naming import NAMES_MAX

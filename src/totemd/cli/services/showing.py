@@ -9,8 +9,8 @@ from totemd.admin.session import Session
 from totemd.cli.files.command import reporting_refusals
 from totemd.diagnosis.names import counted
 from totemd.errors import printable
-from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import NodePreview, warning_lines
+from totemd.ha.admin.requests import find_service, summary
 from totemd.ha.core.model.warning_kinds import PENDING_EDIT
 from totemd.ha.settings import status_rows
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs

@@ -16,7 +16,7 @@ from totemd.config.model import Configuration
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.node.links.envelope import Sender
-from totemd.totem.core import RING_SEQ_MAX
+from totemd.totem.membership.state import RING_SEQ_MAX
 from totemd.wire.echo import Echo
 from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Packet, UnorderedUnicast, decode_packet
 from totemd.wire.routes import MARKED_TYPES

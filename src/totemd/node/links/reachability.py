@@ -24,8 +24,8 @@ from totemd.node.reporting.slow_members import PathQueue, slow_member_warning, s
 from totemd.totem import capabilities
 from totemd.totem.api import RingMembership
 from totemd.totem.budget import BEATS
-from totemd.totem.core import State
 from totemd.totem.effects import Unicast
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.packets import NOT_KNOWN, Beat, encode_beat
 from totemd.wire.routes import UNICAST_ONLY, marked

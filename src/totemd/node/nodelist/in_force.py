@@ -33,7 +33,7 @@ from totemd.node.nodelist.report import (
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem import capabilities
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 from totemd.wire.nodelists import (
     RING_MASK,

@@ -16,9 +16,10 @@ from totemd.node.paths.reception import Reception
 from totemd.node.reporting.path_report import multicast_warning
 from totemd.totem import capabilities, older_nodes
 from totemd.totem.budget import INQUIRIES, JITTER
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector.timing import INTERVAL_MAX_S
 from totemd.totem.membership import gather, last_will, merging
+from totemd.totem.membership.state import State
 from totemd.wire import heartbeat
 from totemd.wire.packets import LEAVE_SENDER, PacketType
 from totemd.wire.routes import COPY, UNICAST_ONLY, CopyRequest, Wanted, decode_request, encode_request, mark_of, marked

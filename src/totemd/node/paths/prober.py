@@ -25,10 +25,11 @@ from totemd.node.paths.unicast import SINGLE_ROUND, UnicastPaths
 from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.budget import GREETINGS, PATH_PROBES
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector.blame import Cut
 from totemd.totem.detector.heartbeats import U16_MAX
 from totemd.totem.effects import Broadcast, ProbeHosts, Unicast
+from totemd.totem.membership.state import State
 from totemd.wire.echo import ECHO_SIZE, Echo
 from totemd.wire.packets import HEADER_SIZE, encode_echo
 

@@ -17,7 +17,7 @@ from totemd.node.paths.prober import PathProber
 from totemd.node.reporting import detector_report
 from totemd.record import record
 from totemd.sync.engine import SyncEngine
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 
 FIREWALL_GATHERS: Final = 3

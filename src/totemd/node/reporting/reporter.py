@@ -27,7 +27,7 @@ from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, Departure
-from totemd.totem.core import State
+from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 
 if TYPE_CHECKING:

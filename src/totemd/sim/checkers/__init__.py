@@ -25,8 +25,6 @@ from totemd.sim.checkers.checker import Checker
 from totemd.sim.checkers.chronicle import read
 from totemd.sim.history import History, Limits, Violation
 
-__all__ = ["ALL", "Checker", "check", "check_all"]
-
 ALL: Final[tuple[Checker, ...]] = (
     Checker("integrity", "ORD-28", messages.integrity),
     Checker("self-delivery", "ORD-29", messages.self_delivery),

@@ -8,8 +8,9 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector.timing import Timing
+from totemd.totem.membership.state import State
 
 PAUSE_EXCHANGE_S: Final = 1.0
 """Seconds for which the members exchange heartbeats after one of them announces `totemctl node pause`.

@@ -5,12 +5,13 @@ from math import inf
 
 from totemd.ids import NodeId
 from totemd.totem.causes import Departure
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence, grants, timeout_change
 from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.detector.timing import Timing
 from totemd.totem.effects import ProbeHosts
+from totemd.totem.membership.state import State
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 

@@ -8,8 +8,9 @@ opposite changes wait until all members have said that they are ready. Grants th
 from math import inf
 
 from totemd.ids import NodeId
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector.timing import Timing
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import hold
 
 

@@ -15,11 +15,12 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import blame, evidence
 from totemd.totem.detector.lease import DRIFT
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.membership import gather
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import gaps
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition

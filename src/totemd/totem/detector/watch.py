@@ -9,11 +9,12 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence, grants, heartbeats, probing, verdicts
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.effects import ProbeHosts
 from totemd.totem.membership import gather
+from totemd.totem.membership.state import State
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import encode_probe

@@ -7,10 +7,11 @@ from typing import Final
 
 from totemd.config.timing import FAILURE_TIMEOUT_MAX_S
 from totemd.ids import NO_RING, RingId
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import grants
 from totemd.totem.membership import stored_number
 from totemd.totem.membership.last_will import renew_will
+from totemd.totem.membership.state import State
 from totemd.totem.ordering.circulation import send_token, start_token_timers
 from totemd.totem.ordering.sequence import MASK
 from totemd.wire.packets import LEASE_WITHHELD, CommitEntry, CommitToken, encode_commit_token

@@ -8,10 +8,11 @@ from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem import older_nodes
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence, grants, heartbeats, rings
 from totemd.totem.membership import commit, stored_number
 from totemd.totem.membership.last_will import counts, renew_will
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import old_ring
 from totemd.wire.packets import (
     JOIN_FRESH,

@@ -6,10 +6,11 @@ The node delivers the old ring's messages and the configuration changes, and the
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.capabilities import SEQUENCER
 from totemd.totem.causes import Departure, describe
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import rings
 from totemd.totem.membership import introductions, stored_number
 from totemd.totem.membership.last_will import renew_will
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import old_ring
 
 

@@ -9,8 +9,9 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem.capabilities import TOTEMD
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.effects import LastWill
+from totemd.totem.membership.state import State
 from totemd.wire.packets import FEATURE_LAST_WILL, LEAVE_SENDER, Join, encode_join
 
 NO_WILL: Final = LastWill(b"", repeat=False)

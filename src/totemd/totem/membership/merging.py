@@ -8,9 +8,10 @@ from typing import Final
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import admission, grants
 from totemd.totem.membership import gather
+from totemd.totem.membership.state import State
 from totemd.wire.hearing import ROLL, decode_heard, encode_heard
 from totemd.wire.packets import MergeDetect, encode_merge_detect
 

@@ -6,9 +6,10 @@ See protocol/, chapter "Recovery".
 from collections import deque
 
 from totemd.ids import NodeId, RingId
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import grants, rings
 from totemd.totem.membership import commit, introductions
+from totemd.totem.membership.state import State
 from totemd.totem.ordering.circulation import begin_lap, forward_token, start_token_timers
 from totemd.totem.ordering.sequence import MASK, precedes
 from totemd.wire.packets import (

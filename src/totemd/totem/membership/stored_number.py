@@ -4,8 +4,9 @@ Numbers are reserved on disk in advance, so that forming a ring need not wait fo
 therefore at least as high as any that this node has used, and usually much higher.
 """
 
-from totemd.totem.core import RING_SEQ_MARGIN, RING_SEQ_MAX, Core
+from totemd.totem.core import Core
 from totemd.totem.effects import PersistRingSeq
+from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX
 
 
 def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:

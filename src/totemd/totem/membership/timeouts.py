@@ -7,9 +7,10 @@ detector finds no cause.
 from math import inf
 
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import verdicts
 from totemd.totem.membership.gather import candidates, enter_gather
+from totemd.totem.membership.state import State
 
 
 def token_expired(core: Core) -> None:

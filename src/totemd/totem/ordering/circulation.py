@@ -4,7 +4,8 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
+from totemd.totem.membership.state import State
 from totemd.totem.ordering.state import LAP_ANSWER_S, LAP_TIMEOUT_FACTOR
 from totemd.wire.packets import PacketType
 

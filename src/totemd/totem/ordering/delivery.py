@@ -3,7 +3,8 @@
 from typing import Final
 
 from totemd.limits import MCAST_HEADER_SIZE
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
+from totemd.totem.membership.state import State
 from totemd.wire.packets import GUARANTEE_APPOINTMENT, GUARANTEE_SAFE
 
 _LEFT: Final = State.LEFT

@@ -6,7 +6,8 @@ the same as with `Ring.receive`, which handles all other cases.
 
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE, SEQUENCE_WINDOW
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
+from totemd.totem.membership.state import State
 from totemd.totem.sequencing.events import messages_arrived
 from totemd.wire.packets import (
     GUARANTEE_AGREED,

@@ -8,7 +8,8 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem import capabilities
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
+from totemd.totem.membership.state import State
 from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.totem.ordering.window import Window
 from totemd.wire.packets import Gap, encode_gap

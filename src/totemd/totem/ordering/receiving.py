@@ -1,7 +1,8 @@
 """Handles received multicasts that carry the current ring id (protocol/, chapter "Ordering")."""
 
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.membership.recovery import note_recovered
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import delivery, gaps
 from totemd.totem.sequencing.events import messages_arrived
 from totemd.wire.packets import Mcast

@@ -9,11 +9,12 @@ from typing import Final
 from totemd.ids import NodeId, RingId
 from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
 from totemd.totem.detector import timeout_change, verdicts
 from totemd.totem.membership.gather import enter_gather, fail_to_receive, settle
 from totemd.totem.membership.install import install_ring
 from totemd.totem.membership.recovery import count_rotations
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import delivery, gaps, hold, rotation
 from totemd.totem.ordering.circulation import handle_copy
 from totemd.totem.ordering.flow import allowance, visit_packets, window_packets

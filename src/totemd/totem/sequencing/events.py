@@ -1,6 +1,7 @@
 """The entry points of the sequencer protocol, apart from the token's visit."""
 
-from totemd.totem.core import Core, State
+from totemd.totem.core import Core
+from totemd.totem.membership.state import State
 from totemd.totem.ordering import hold
 from totemd.totem.ordering.delivery import deliver
 from totemd.totem.sequencing import fallback, pacing, progress, sequencer, submitting, terms

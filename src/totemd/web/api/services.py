@@ -16,7 +16,7 @@ from totemd.admin import operation as admin
 from totemd.admin.services import WAIT_S, Risk, ServiceChange
 from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.ha.admin import find_service
+from totemd.ha.admin.requests import find_service
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.settings import BLANK, DEFAULTS, FIRST_RELEASE, PARTS, SETTINGS, Kind, Setting, explained
 from totemd.ha.status import Overview, ServiceStatus, View

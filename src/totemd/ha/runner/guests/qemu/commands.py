@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import OperatorError, printable_lines
-from totemd.ha.admin import summary
+from totemd.ha.admin.requests import summary
 from totemd.ha.core.model.definitions import QEMU_UNIT
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import console, monitor, runtime
