@@ -14,6 +14,7 @@ SEED ?=
 BUSY ?=
 CHAOS_ARGS ?=
 MUTATE_ARGS ?=
+SIMULATE_ARGS ?=
 BENCH_ARGS ?=
 # An earlier build for the costs in the main table: its interpreter, or @COMMIT.
 BEFORE ?=
@@ -28,7 +29,7 @@ LOCKED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
 
-.PHONY: help demo test test-changed test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
+.PHONY: help demo test test-changed test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench simulate fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
@@ -41,6 +42,7 @@ help:
 	@echo "make quick   run lint and the fast tests that start no daemon (about a minute)"
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make lock    update constraints.txt, the versions of tools and libraries for development (needs uv)"
+	@echo "make simulate run 100 simulated clusters with faults, and check the guarantees; SIMULATE_ARGS=--help lists options"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
 	@echo "make mutate  check that the basic tests notice 200 random changes to the safety cores; MUTATE_ARGS=--help lists options"
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run,"
@@ -89,7 +91,7 @@ lint: $(VENV)/testable
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --quiet --check .
 	@$(BIN)/mypy --no-error-summary
-	@$(call logged,$(VENV)/lint-imports.log,$(BIN)/lint-imports)
+	@$(call logged,$(VENV)/lint-imports.log,PYTHONPATH=tests/lab $(BIN)/lint-imports)
 	@echo "ruff, mypy and import-linter found no problems"
 
 quick: lint
@@ -136,6 +138,9 @@ before-kernels:
 # The tests share one cluster, so the first failure ends the run.
 test-kernels: before-kernels
 	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest --suite kernels --exitfirst $(PYTEST_ARGS)
+
+simulate: $(VENV)/runnable
+	@PYTHONPATH=tests/lab $(BIN)/python -m simulator $(SIMULATE_ARGS)
 
 fuzz: $(VENV)/fuzz-installed
 	$(BIN)/python tests/fuzz/run_fuzz.py --seconds $(SECONDS)

@@ -36,12 +36,12 @@ def test_every_process_starts_trio_through_run_trio():
 
 @pytest.fixture(scope="module")
 def graph():
-    return grimp.build_graph("totemd", cache_dir=None)
+    return grimp.build_graph("totemd", "simulator", cache_dir=None)
 
 
-@pytest.mark.parametrize("package", ["client", "files", "ipc", "node", "sim"])
+@pytest.mark.parametrize("package", ["totemd.client", "totemd.files", "totemd.ipc", "totemd.node", "simulator"])
 def test_a_package_has_no_import_cycle(graph, package):
-    modules = graph.find_descendants(f"totemd.{package}")
+    modules = graph.find_descendants(package)
     imports = {module: graph.find_modules_directly_imported_by(module) & modules for module in modules}
     # Sorting raises CycleError, with the modules of the cycle.
     assert set(TopologicalSorter(imports).static_order()) == modules

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from typing import Final
 
-from totemd.sim.schedules.disturbances import LOSS_PERCENT, REST_S, Disturbance, draw
+from simulator.schedules.disturbances import LOSS_PERCENT, REST_S, Disturbance, draw
 from totemd_bench.changes import bound_s
 from totemd_bench.failures import rings_for_nothing, threw_out
 from totemd_bench.figures import Figures

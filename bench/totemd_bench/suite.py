@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from totemd.sim.schedules.disturbances import LOSS_PERCENT
+from simulator.schedules.disturbances import LOSS_PERCENT
 from totemd_bench import changes, disturbances, failures, files, scarcity
 from totemd_bench.figures import Figures
 from totemd_bench.loads import LoadRun

@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
+from simulator.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from totemd.alerts.policy import HOLD_DOWN_S, JOIN_S, LEFT_S, OPEN_PER_PROBLEM_MAX, START_S, AlertPolicy
 from totemd.client.records import ClusterWarning, decode_events
 from totemd.diagnosis.finding import Outcome
 from totemd.diagnosis.health.registry import CHECKS
 from totemd.files.store.disk import WRITE_REPORTED_S
 from totemd.ipc.native.events import history_map
-from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.noting import HistoryWorld, with_outcome
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]

@@ -2,8 +2,8 @@
 
 from typing import TypeAlias
 
+from simulator.history import Accepted, Configured, Delivered, Event, GroupChanged, LifeId
 from totemd.ids import NodeId, RingId
-from totemd.sim.history import Accepted, Configured, Delivered, Event, GroupChanged, LifeId
 from totemd.totem.api import MembershipKind
 from totemd_chaos.real_nodes import torn_messages, without
 

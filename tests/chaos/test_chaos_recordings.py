@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from totemd.sim.checkers import check_all
-from totemd.sim.history import Accepted, Calm, Configured, Delivered, End, Ended, History, Limits, Synchronized
+from simulator.checkers import check_all
+from simulator.history import Accepted, Calm, Configured, Delivered, End, Ended, History, Limits, Synchronized
 from totemd_lab.judges.recordings import DaemonRun, Recordings, read_recordings
 
 ONE = """\

@@ -563,7 +563,7 @@ def test_help_lists_every_command_once_with_developer_tools_last(monkeypatch):
     lines = program.parser.format_help().splitlines()
     listed = [line.split()[0] for line in lines if len(line) - len(line.lstrip()) == 4]
     assert sorted(listed) == sorted(child.words[-1] for child in program.children)
-    assert listed[-3:] == ["demo", "simulate", "decode"]
+    assert listed[-2:] == ["demo", "decode"]
 
 
 @pytest.mark.parametrize("name", ["status", "nodes", "expected"])
@@ -724,8 +724,6 @@ def object_of_the_error(capsys):
         "cluster status",
         "cluster config show",
         "decode nothing.pcap",
-        "simulate --nodes 0",
-        "simulate --schedule nothing.txt",
     ],
 )
 def test_errors_are_json_objects_with_json_option(tmp_path, capsys, monkeypatch, words):

@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
+from simulator.verbs import NETWORK_ACTIONS
 from totemd.cli import ctl
 from totemd.cli.monitoring.top_page import Sample, page
 from totemd.client import ProtocolError
@@ -19,7 +20,6 @@ from totemd.diagnosis.doctor.checks import check_daemon, check_timeouts
 from totemd.diagnosis.failure_timeout import timeout_lines
 from totemd.node.reporting import metrics
 from totemd.node.reporting.status import summary
-from totemd.sim.verbs import NETWORK_ACTIONS
 from worlds.node_world import World, lose
 from worlds.noting import HistoryWorld
 from worlds.small_configuration import small_configuration

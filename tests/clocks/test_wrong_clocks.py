@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from markers import slow
+from simulator.incarnation import Incarnation
 from totemd.alerts import monitor
 from totemd.alerts.policy import JOIN_S, AlertPolicy
 from totemd.client.errors import Refused
@@ -37,7 +38,6 @@ from totemd.managed.join.issued_tickets import ALL, IssuedTicket, Tickets
 from totemd.services import api_tokens
 from totemd.services.questions.clocks import Reading, decode_readings, time_between
 from totemd.services.questions.topics import CLOCK
-from totemd.sim.incarnation import Incarnation
 from totemd.web.callers import UNAUTHENTICATED
 from totemd.web.logins import SESSION_S, Logins
 from totemd.web.remote import sessions as web_sessions

@@ -22,9 +22,9 @@ GENERATED = r"\.dist-info/|/man8/|/web/docs/|/__pycache__/"
 
 PLAY = """
 import gc
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.run import run_seed
-from totemd.sim.trace import Trace
+from simulator.schedules.faults import PRESETS
+from simulator.run import run_seed
+from simulator.trace import Trace
 import totemd.totem.core
 print(totemd.totem.core.__file__)
 # Nothing in a world is garbage before all of it is.

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from simulator.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from totemd.client.records import ClusterWarning, HistoryEvent, QuorumLease, Refusal, Votes
 from totemd.diagnosis.explanation import current_problems, explain
-from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.node_world import lose
 from worlds.noting import HistoryWorld
 

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
+from simulator.verbs import NETWORK_ACTIONS
 from totemd.admin import service_units
 from totemd.admin.monitoring import state as health_state
 from totemd.client.files import FileEntry
@@ -37,7 +38,6 @@ from totemd.firewall.shared import ENABLED
 from totemd.firewall.status import Shared
 from totemd.presentation.render import jsonable
 from totemd.releases import PREVIOUS, ClusterVersion, ProgramVersion
-from totemd.sim.verbs import NETWORK_ACTIONS
 from totemd.web import source
 from worlds.noting import HistoryWorld, with_outcome
 

@@ -104,7 +104,7 @@ def test_the_evidence_of_the_guarantees_exists() -> None:
     assert properties
     known = {name for path in ROOT.glob("tests/**/test_*.py") for name in (path.name, name_of(path.parent))}
     assert set(tests) - known == set()
-    simulator = "".join(path.read_text() for path in ROOT.glob("src/totemd/sim/**/*.py"))
+    simulator = "".join(path.read_text() for path in ROOT.glob("tests/lab/simulator/**/*.py"))
     assert [name for name in properties if name not in simulator] == []
 
 

@@ -23,7 +23,6 @@ NOT_NEEDED = {
     "psutil": "the kernel tells the addresses itself",
     "sqlite3": "no database",
     "totemd.client": "the other side of the socket",
-    "totemd.sim": "the simulator",
     "totemd_protocol": "the specification",
     "unittest": "for tests",
     "xml": "no XML",

@@ -12,7 +12,7 @@ import copy
 import re
 from collections.abc import Callable, Iterator, Mapping
 
-from totemd.sim.drbd.kernel import Disk, Kernel, Link, State, pair
+from simulator.drbd.kernel import Disk, Kernel, Link, State, pair
 
 Event = State | str
 SEARCH_MAX = 200_000

@@ -78,6 +78,7 @@ import totemd.totem.ordering.fast_messages
 import totemd.totem.ordering.hold
 import totemd.totem.ordering.token
 import totemd.totem.ring
+from simulator.schedules.faults import PRESETS, Faults
 from totemd.ha.core.guests import handover
 from totemd.ha.core.guests.arrival import Arrival
 from totemd.ha.core.lifecycle import blame, promises, publishing
@@ -95,7 +96,6 @@ from totemd.ha.core.power.fencing import Fencer
 from totemd.ha.core.power.switching import joint_answer
 from totemd.node.contenders import Contenders
 from totemd.ownership.rules import Ownership, Terms
-from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.totem.ordering import flow, gaps, old_ring
 from totemd.totem.ordering.state import Ordering
 from totemd.totem.sequencing import fallback, pacing, progress, sequencer, submitting, terms

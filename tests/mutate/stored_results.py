@@ -8,7 +8,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from safety_cores import SOURCE, TESTS
+from safety_cores import TESTS
 
 DIRECTORY = TESTS.parent / "build" / "mutate"
 
@@ -26,8 +26,7 @@ def _helpers(file: Path) -> list[Path]:
     """Return the modules of the tests and of the simulator that a file uses directly."""
     candidates = [directory / "conftest.py" for directory in file.parents if TESTS in directory.parents]
     for module, names in re.findall(r"^(?:from|import) ([\w.]+)(?: import (.*))?", file.read_text(), re.MULTILINE):
-        roots = [SOURCE.parent] if module.startswith("totemd.sim") else [file.parent, TESTS / "lab"]
-        for root in roots:
+        for root in (file.parent, TESTS / "lab"):
             path = root / module.replace(".", "/")
             candidates += [path.with_suffix(".py"), *(path / f"{name}.py" for name in names.split(", "))]
     return [candidate for candidate in candidates if candidate.is_file()]

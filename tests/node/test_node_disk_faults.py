@@ -4,10 +4,10 @@ from struct import unpack
 
 import pytest
 
+from simulator.history import End, Ended
 from totemd.diagnosis.incidents import lacked_disk
 from totemd.node.disk_faults import RETRY_S
 from totemd.node.voting import BOUND_FILE
-from totemd.sim.history import End, Ended
 from totemd.totem.membership.state import RING_SEQ_MARGIN
 from worlds.detector_world import events, form_anew, lost_quorum, power_off, went_on_without
 from worlds.node_world import World

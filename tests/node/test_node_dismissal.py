@@ -7,11 +7,11 @@ from struct import pack, unpack_from
 import pytest
 
 from markers import slow
+from simulator.administrator.world import AdministeredWorld
+from simulator.history import QuorumChanged
+from simulator.schedules.schedule import decode_schedule
 from totemd.ipc.libqb.services import QB_SERVICES
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
-from totemd.sim.administrator.world import AdministeredWorld
-from totemd.sim.history import QuorumChanged
-from totemd.sim.schedules.schedule import decode_schedule
 from worlds.ipc_world import ROOT
 from worlds.node_world import lose
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd.sim.history import Configured, GroupChanged
+from simulator.history import Configured, GroupChanged
 from totemd.totem.api import MembershipKind
 from totemd.totem.membership.state import State
 from totemd.wire import packets

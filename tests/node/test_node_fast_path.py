@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
+from simulator.run import run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.trace import Trace
 from totemd.node import Node
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.trace import Trace
 from totemd.totem.ring import Ring
 from totemd.wire.packets import pack_plain_token
 from totemd.wire.sequencing import MARK_IDLE, TOKEN_MARK

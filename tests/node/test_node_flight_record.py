@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-from totemd.sim.verbs import HOST_ACTIONS
+from simulator.verbs import HOST_ACTIONS
 from totemd.totem import recorder
 from totemd.totem.stats import RingStats
 from worlds.node_world import World

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
+from simulator.process import Process
+from simulator.schedules.schedule import NetworkPath
 from totemd.services.cpg import CpgDelivered
-from totemd.sim.process import Process
-from totemd.sim.schedules.schedule import NetworkPath
 from totemd.totem.causes import Cause, CauseKind
 from worlds.node_world import World
 from worlds.packet_forgery import Forger

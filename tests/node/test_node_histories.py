@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd.sim.history import Configured, Delivered, Ended
+from simulator.history import Configured, Delivered, Ended
 from totemd.totem.api import MembershipKind
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.membership.state import RING_SEQ_MARGIN, State

@@ -2,8 +2,8 @@
 
 import pytest
 
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.world import World
+from simulator.schedules.schedule import decode_schedule
+from simulator.world import World
 
 WITNESS = ["quorum witness 1", f"totem cluster_id {1:032x}", "totem secauth on"]
 

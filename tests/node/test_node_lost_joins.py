@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from markers import slow
-from totemd.sim.history import Delivered
+from simulator.history import Delivered
 from worlds.node_world import World
 
 

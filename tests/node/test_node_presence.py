@@ -2,12 +2,12 @@
 
 import pytest
 
+from simulator.schedules.schedule import decode_schedule
+from simulator.world import World
 from totemd.client import requests
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.world import World
 from worlds.detector_world import cut_off, formed, power_off, stall
 
 PID = 7

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from totemd.sim.verbs import LIFE_ACTIONS, NETWORK_ACTIONS
+from simulator.verbs import LIFE_ACTIONS, NETWORK_ACTIONS
 from totemd.totem import capabilities
 from worlds.node_world import World
 from worlds.noting import HistoryWorld

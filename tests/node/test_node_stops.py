@@ -5,11 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from markers import slow
+from simulator.schedules.schedule import decode_schedule
+from simulator.world import World
 from totemd.ipc.native.cfg_requests import HISTORY_S
 from totemd.record import replace
 from totemd.services.api_tokens import sha256
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.world import World
 from totemd.totem.capabilities import QUESTIONS
 from worlds.detector_world import announce_pause, formed, lost_quorum, power_off, went_on_without
 from worlds.ipc_world import HELLO, Client

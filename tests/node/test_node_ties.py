@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd.sim.history import QuorumChanged
+from simulator.history import QuorumChanged
 from worlds.node_world import World
 
 TOTEM = (("token", "3000"), ("token_coefficient", "0"), ("silence", "1000"))

@@ -254,7 +254,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
             # A rolling upgrade keeps quorum.
             wait_for_all(each)
 
-    third.must("sh", "-c", "ls /usr/lib/totemd/lib/*/site-packages/totemd/sim/__pycache__/*.pyc")
+    third.must("sh", "-c", "ls /usr/lib/totemd/lib/*/site-packages/totemd/witness/__pycache__/*.pyc")
     third.must("sh", "-c", "ls -d /etc/totemd/shared && ! touch /etc/totemd/shared/lost")
     third.must("dpkg", "--remove", "totemd")
     assert {third.property(unit, "ActiveState") for unit in SERVICES} == {"inactive"}

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import product
 
-from totemd.sim.checkers import check_all
-from totemd.sim.history import Calm, Configured, Delivered, Event, Limits
+from simulator.checkers import check_all
+from simulator.history import Calm, Configured, Delivered, Event, Limits
 from totemd_lab.judges.recorder import FLUSH_S, LIGHT_BYTES_MAX
 from totemd_lab.judges.recordings import DaemonRun, Recordings, read_recordings, start_recorder
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode

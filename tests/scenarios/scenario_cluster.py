@@ -14,6 +14,7 @@ from itertools import count
 from math import inf
 from random import Random
 
+from simulator.render import configuration_line, datagram_line
 from totemd.config import load
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
@@ -21,7 +22,6 @@ from totemd.node import Node
 from totemd.node.effects import Exit, NodeEffect, PersistFile
 from totemd.services.cpg import CpgDelivered, EndpointState
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
-from totemd.sim.render import configuration_line, datagram_line
 from totemd.totem.api import RingMembership
 from totemd.totem.core import Core
 from totemd.totem.effects import Broadcast, PersistRingSeq, Unicast

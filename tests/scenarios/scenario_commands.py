@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import TypeAlias
 
 from scenario_cluster import Loss, Member, ScenarioWorld
+from simulator.render import effect_line, state_line, timers_line
 from totemd.errors import ServiceError
 from totemd.ids import NO_RING, NodeId, RingId
-from totemd.sim.render import effect_line, state_line, timers_line
 from totemd.totem.effects import Log
 from totemd.totem.membership.state import State
 from totemd.wire.packets import (

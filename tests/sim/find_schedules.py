@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from mutations import MUTATIONS, TESTED_MUTATIONS, Mutation, planted
+from simulator.run import Outcome, run_seed
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import Schedule, decode_schedule, encode_schedule
+from simulator.schedules.shrink import shrink
 from totemd.errors import ConfigError
-from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import Schedule, decode_schedule, encode_schedule
-from totemd.sim.schedules.shrink import shrink
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from simulator.administrator.outsiders import Outsider
+from simulator.administrator.world import AdministeredWorld
+from simulator.checkers import check_all
+from simulator.run import limits_of, settle_bound_s
+from simulator.schedules.faults import preset
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import ADMIN_VERBS, decode_schedule, encode_schedule
 from totemd.errors import ConfigError
-from totemd.sim.administrator.outsiders import Outsider
-from totemd.sim.administrator.world import AdministeredWorld
-from totemd.sim.checkers import check_all
-from totemd.sim.run import limits_of, settle_bound_s
-from totemd.sim.schedules.faults import preset
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import ADMIN_VERBS, decode_schedule, encode_schedule
 
 pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

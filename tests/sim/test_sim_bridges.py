@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from totemd.sim.history import QuorumChanged
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.schedule import decode_schedule
+from simulator.history import QuorumChanged
+from simulator.run import run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.schedule import decode_schedule
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

@@ -13,10 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from markers import examples
-from totemd.ids import RingId
-from totemd.sim.checkers import ALL, FINDINGS_MAX, check_all
-from totemd.sim.checkers.chronicle import Span, read
-from totemd.sim.history import (
+from simulator.checkers import ALL, FINDINGS_MAX, check_all
+from simulator.checkers.chronicle import Span, read
+from simulator.history import (
     Accepted,
     Calm,
     ChangeAnswered,
@@ -40,6 +39,7 @@ from totemd.sim.history import (
     Violation,
     Watched,
 )
+from totemd.ids import RingId
 from totemd.totem.api import MembershipKind
 from worlds.ordered_cluster import OrderedCluster
 

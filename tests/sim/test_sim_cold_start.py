@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from totemd.sim.history import QuorumChanged, Started
-from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
+from simulator.history import QuorumChanged, Started
+from simulator.run import run_seed, settle_bound_s
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.schedule import Action, NetworkPath, Schedule
 
 pytestmark = pytest.mark.long
 

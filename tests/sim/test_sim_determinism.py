@@ -11,18 +11,18 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.trace import Trace
+from simulator.run import run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.trace import Trace
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 ROOT = Path(__file__).parents[2]
 SEEDS = (3, 11, 12)
 PROGRAM = f"""
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.run import run_seed
-from totemd.sim.trace import Trace
+from simulator.schedules.faults import PRESETS
+from simulator.run import run_seed
+from simulator.trace import Trace
 for seed in {SEEDS}:
     print(run_seed(seed, nodes=(3, 5), faults=PRESETS["all"], trace=Trace()).trace_digest)
 """

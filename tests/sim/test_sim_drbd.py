@@ -6,15 +6,15 @@ import pytest
 
 import drbd_traces
 from mutations import Mutation, planted
+from simulator.drbd.kernel import Kernel, State
+from simulator.drbd.server import Server
+from simulator.drbd.site import Site
+from simulator.drbd.world import DrbdWorld
+from simulator.run import run_seed
+from simulator.schedules.faults import preset
+from simulator.schedules.schedule import decode_schedule
 from totemd.errors import OperatorError
 from totemd.ha.storage.drbd import core, repairs
-from totemd.sim.drbd.kernel import Kernel, State
-from totemd.sim.drbd.server import Server
-from totemd.sim.drbd.site import Site
-from totemd.sim.drbd.world import DrbdWorld
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import preset
-from totemd.sim.schedules.schedule import decode_schedule
 
 pytestmark = pytest.mark.plain
 
@@ -45,7 +45,7 @@ def test_without_the_handler_an_outdated_disk_is_promoted(seed: int, monkeypatch
     assert broken() == set()
     monkeypatch.setattr(core, "refresh", lambda *_: None)
     # Otherwise the run would end as soon as the outdated host is called ready.
-    monkeypatch.setattr("totemd.sim.drbd.world.DrbdWorld.judge_ready", lambda *_: None)
+    monkeypatch.setattr("simulator.drbd.world.DrbdWorld.judge_ready", lambda *_: None)
     with planted(PLANTED[0]):
         assert LOST in broken()
 

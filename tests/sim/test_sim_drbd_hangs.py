@@ -2,11 +2,11 @@
 
 import pytest
 
+from simulator.run import run_seed
+from simulator.schedules.faults import preset
+from simulator.schedules.schedule import decode_schedule
 from totemd.ha.core.local.stalls import Stalls
 from totemd.record import replace
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import preset
-from totemd.sim.schedules.schedule import decode_schedule
 
 pytestmark = pytest.mark.plain
 

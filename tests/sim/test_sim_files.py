@@ -4,11 +4,11 @@ from unittest.mock import patch
 
 import pytest
 
-from totemd.sim import run
-from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedules.faults import preset
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.world import World
+from simulator import run
+from simulator.run import run_seed, settle_bound_s
+from simulator.schedules.faults import preset
+from simulator.schedules.schedule import decode_schedule
+from simulator.world import World
 from totemd.totem.sequencing.timers import PATIENCE_S
 
 pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]

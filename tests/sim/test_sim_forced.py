@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
+from simulator.run import Outcome, run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import Action, Schedule
 from totemd.services.votequorum import forced
-from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import Action, Schedule
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import decode_schedule, encode_schedule
+from simulator.run import run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import decode_schedule, encode_schedule
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

@@ -8,6 +8,12 @@ import pytest
 
 import markers
 from mutations import Mutation, planted
+from simulator.administrator.outsiders import Outsider
+from simulator.administrator.recovery import Recovery
+from simulator.administrator.world import AdministeredWorld
+from simulator.history import End, QuorumChanged
+from simulator.schedules.schedule import decode_schedule
+from simulator.verbs import leave
 from totemd.managed.editing.provisional import ProvisionalAddress
 from totemd.managed.witness_daemons import IN_CONTACT_S, Daemons
 from totemd.node.links.admission import Admission
@@ -15,12 +21,6 @@ from totemd.node.standing.removal import REMOVED_FILE, Removal
 from totemd.node.standing.seniority import Seniority
 from totemd.node.standing.standing import Standing
 from totemd.seal.keys import new_key
-from totemd.sim.administrator.outsiders import Outsider
-from totemd.sim.administrator.recovery import Recovery
-from totemd.sim.administrator.world import AdministeredWorld
-from totemd.sim.history import End, QuorumChanged
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.verbs import leave
 from totemd.totem.membership.state import State
 
 pytestmark = [pytest.mark.long, pytest.mark.simulation]

@@ -4,15 +4,15 @@ import re
 
 import pytest
 
-from totemd.cli.ctl import main
+from simulator.__main__ import main
+from simulator.impairments import IMPAIRMENT_ACTIONS, Impairments
+from simulator.run import limits_of
+from simulator.schedules.faults import PRESETS, preset
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import decode_schedule
+from simulator.schedules.timeouts import timeouts_of
+from simulator.world import World
 from totemd.errors import OperatorError
-from totemd.sim.impairments import IMPAIRMENT_ACTIONS, Impairments
-from totemd.sim.run import limits_of
-from totemd.sim.schedules.faults import PRESETS, preset
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.schedules.timeouts import timeouts_of
-from totemd.sim.world import World
 
 pytestmark = pytest.mark.long
 
@@ -140,5 +140,5 @@ def test_the_sick_set_impairs_and_cures_one_node():
 
 def test_the_help_names_every_set(capsys):
     with pytest.raises(SystemExit):
-        main(["simulate", "--help"])
+        main(["--help"])
     assert set(re.findall(r"[\w-]+", capsys.readouterr().out)) >= set(PRESETS)

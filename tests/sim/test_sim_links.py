@@ -9,19 +9,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from simulator.checkers import ALL, check
+from simulator.history import Configured, Event, History, Limits, LinksChanged, Started
+from simulator.links import PROTECTIONS
+from simulator.run import Outcome, run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import LINK_VERBS, Schedule, decode_schedule, encode_schedule
+from simulator.schedules.shrink import without_link, without_node
+from simulator.schedules.timeouts import timeouts_of
+from simulator.trace import Trace
+from simulator.world import World
 from totemd.errors import ConfigError
 from totemd.ids import RingId
-from totemd.sim.checkers import ALL, check
-from totemd.sim.history import Configured, Event, History, Limits, LinksChanged, Started
-from totemd.sim.links import PROTECTIONS
-from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import LINK_VERBS, Schedule, decode_schedule, encode_schedule
-from totemd.sim.schedules.shrink import without_link, without_node
-from totemd.sim.schedules.timeouts import timeouts_of
-from totemd.sim.trace import Trace
-from totemd.sim.world import World
 from totemd.totem.api import MembershipKind
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]

@@ -1,9 +1,9 @@
-"""A few seeds of each fault set with production timeouts. `totemctl simulate` plays more."""
+"""A few seeds of each fault set with production timeouts. `make simulate` plays more."""
 
 import pytest
 
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import preset
+from simulator.run import run_seed
+from simulator.schedules.faults import preset
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import PRESETS
+from simulator.run import run_seed
+from simulator.schedules.faults import PRESETS
 from totemd.totem.ordering import old_ring
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

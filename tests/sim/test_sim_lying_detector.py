@@ -2,10 +2,10 @@
 
 import pytest
 
+from simulator import verbs
+from simulator.run import run_seed
+from simulator.schedules.faults import preset
 from totemd.errors import OperatorError
-from totemd.sim import verbs
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import preset
 from totemd.totem.membership.state import State
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

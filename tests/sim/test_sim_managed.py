@@ -9,13 +9,13 @@ from functools import partial
 import pytest
 
 from markers import slow
+from simulator.checkers import check_all
+from simulator.history import ChangeAnswered, Configured, End, Ended, Limits, QuorumChanged, VersionInForce
+from simulator.run import Outcome, quorum_gives_up, run_seed, settle_bound_s
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.schedule import decode_schedule
+from simulator.world import World
 from totemd.errors import ServiceError
-from totemd.sim.checkers import check_all
-from totemd.sim.history import ChangeAnswered, Configured, End, Ended, Limits, QuorumChanged, VersionInForce
-from totemd.sim.run import Outcome, quorum_gives_up, run_seed, settle_bound_s
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.world import World
 
 pytestmark = pytest.mark.long
 

@@ -4,11 +4,11 @@ from itertools import product
 
 import pytest
 
+from simulator.run import run_seed
+from simulator.schedules.faults import preset
+from simulator.schedules.migration_runs import migration_run
+from simulator.schedules.schedule import GUEST_MOVE_WORDS, decode_schedule, encode_schedule
 from totemd.errors import ConfigError
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import preset
-from totemd.sim.schedules.migration_runs import migration_run
-from totemd.sim.schedules.schedule import GUEST_MOVE_WORDS, decode_schedule, encode_schedule
 
 NO_DISK = """
 nodes 3

@@ -11,7 +11,7 @@ import pytest
 from find_schedules import CHAPTER, detected_at, simulate, stored, with_current_table
 
 from mutations import MUTATIONS, SCHEDULES, Mutation
-from totemd.sim.checkers import ALL
+from simulator.checkers import ALL
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

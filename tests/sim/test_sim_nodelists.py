@@ -4,15 +4,15 @@ from itertools import pairwise
 
 import pytest
 
+from simulator.checkers import check_all
+from simulator.history import Delivered, Limits
+from simulator.run import run_seed, settle_bound_s
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.schedule import decode_schedule
+from simulator.world import World
 from totemd.config.model import TieBreaker
 from totemd.node.nodelist.in_force import Nodelists
 from totemd.services.votequorum.electorate import Electorate
-from totemd.sim.checkers import check_all
-from totemd.sim.history import Delivered, Limits
-from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

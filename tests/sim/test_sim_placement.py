@@ -2,10 +2,10 @@
 
 import pytest
 
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import Faults
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.schedules.service_runs import service_run
+from simulator.run import run_seed
+from simulator.schedules.faults import Faults
+from simulator.schedules.schedule import decode_schedule
+from simulator.schedules.service_runs import service_run
 
 
 def test_a_handover_waits_for_no_node_without_a_store():

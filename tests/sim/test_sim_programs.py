@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.sim.history import Accepted, Delivered, Ended, GroupChanged
-from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import decode_schedule
+from simulator.history import Accepted, Delivered, Ended, GroupChanged
+from simulator.run import Outcome, run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import decode_schedule
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

@@ -5,9 +5,8 @@ from math import inf
 
 import pytest
 
-from totemd.ids import RingId
-from totemd.sim.checkers import ALL, check
-from totemd.sim.history import (
+from simulator.checkers import ALL, check
+from simulator.history import (
     Accepted,
     Configured,
     Delivered,
@@ -21,6 +20,7 @@ from totemd.sim.history import (
     QuorumChanged,
     Synchronized,
 )
+from totemd.ids import RingId
 from totemd.totem.api import MembershipKind
 
 pytestmark = pytest.mark.long

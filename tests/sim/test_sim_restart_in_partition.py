@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import Faults
-from totemd.sim.schedules.schedule import decode_schedule
+from simulator.run import run_seed
+from simulator.schedules.faults import Faults
+from simulator.schedules.schedule import decode_schedule
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

@@ -1,12 +1,12 @@
-"""Rings with slow ports or CPU quotas keep the four properties. `totemctl simulate` plays more seeds.
+"""Rings with slow ports or CPU quotas keep the four properties. `make simulate` plays more seeds.
 
 Release 0.3.0 fails in each of these runs.
 """
 
 import pytest
 
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import PRESETS
+from simulator.run import run_seed
+from simulator.schedules.faults import PRESETS
 
 pytestmark = pytest.mark.simulation
 

@@ -2,14 +2,14 @@
 
 import pytest
 
-from totemd.cli.ctl import main
-from totemd.sim.run import limits_of
-from totemd.sim.scarcity.allowances import scarce_delivery_s, slow_port_periods
-from totemd.sim.schedules.faults import PRESETS, preset
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import decode_schedule, encode_schedule
-from totemd.sim.schedules.shrink import without_node
-from totemd.sim.world import World
+from simulator.__main__ import main
+from simulator.run import limits_of
+from simulator.scarcity.allowances import scarce_delivery_s, slow_port_periods
+from simulator.schedules.faults import PRESETS, preset
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import decode_schedule, encode_schedule
+from simulator.schedules.shrink import without_node
+from simulator.world import World
 
 RING = ["nodes 3", "totem silence 1000", "link delay_s 0.00025", "link reordering 0"]
 RING += [f"at 0 start {nodeid}" for nodeid in (1, 2, 3)]
@@ -101,5 +101,5 @@ def test_only_scarcity_earns_an_allowance():
 
 def test_the_command_prints_the_figures(tmp_path, capsys):
     (tmp_path / "run.txt").write_text("\n".join([*RING, *TRANSFER, "calm 4"]))
-    assert main(["simulate", "--schedule", str(tmp_path / "run.txt")]) == 0
+    assert main(["--schedule", str(tmp_path / "run.txt")]) == 0
     assert "bytes_per_byte 1." in capsys.readouterr().out

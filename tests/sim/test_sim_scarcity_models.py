@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.sim.scarcity.cpu import PERIOD_S, Cpu
-from totemd.sim.scarcity.ports import FRAME_MAX, Queue, frames
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.trace import Trace
-from totemd.sim.world import World
+from simulator.scarcity.cpu import PERIOD_S, Cpu
+from simulator.scarcity.ports import FRAME_MAX, Queue, frames
+from simulator.schedules.schedule import decode_schedule
+from simulator.trace import Trace
+from simulator.world import World
 
 
 def world_of(*lines, nodes=3, trace=None):

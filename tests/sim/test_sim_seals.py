@@ -6,15 +6,15 @@ from collections import Counter
 
 import pytest
 
+from simulator.attacks import ATTACKS
+from simulator.run import run_seed, settle_bound_s
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import Schedule, decode_schedule, encode_schedule
+from simulator.trace import Trace
+from simulator.world import World
 from totemd.seal.seal import Seal
 from totemd.seal.window import Window
-from totemd.sim.attacks import ATTACKS
-from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import Schedule, decode_schedule, encode_schedule
-from totemd.sim.trace import Trace
-from totemd.sim.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 

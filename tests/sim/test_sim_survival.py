@@ -4,15 +4,15 @@ from random import Random
 
 import pytest
 
+from simulator.schedules.schedule import decode_schedule
+from simulator.services.files import is_writable, read
+from simulator.world import World
 from totemd.client.records import decode_nodes, decode_status
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import Put
 from totemd.ha.forecast.results import Fate
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import View
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.services.files import is_writable, read
-from totemd.sim.world import World
 from worlds.noting import as_sent
 
 pytestmark = [pytest.mark.slow, pytest.mark.simulation]

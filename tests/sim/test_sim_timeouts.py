@@ -2,11 +2,11 @@
 
 import pytest
 
+from simulator.run import run_seed
+from simulator.schedules.faults import preset
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import decode_schedule
 from totemd.node.timeout_changes import TimeoutChanges
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import preset
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import decode_schedule
 from totemd.totem.detector import timeout_change
 from totemd.totem.detector.lease import Lease
 

@@ -7,6 +7,12 @@ from functools import partial
 import pytest
 
 from mutations import Mutation, planted
+from simulator.run import run_seed
+from simulator.schedules.faults import PRESETS
+from simulator.schedules.schedule import decode_schedule
+from simulator.verbs import crash
+from simulator.witness.configuration import identity_of, key_line, with_witness
+from simulator.world import World
 from totemd.managed import witness as witness_rules
 from totemd.managed.change import Change
 from totemd.node.witness.service import INTRODUCTION_S, WitnessService
@@ -14,12 +20,6 @@ from totemd.services.changes import synchronization
 from totemd.services.changes import witness as change_rules
 from totemd.services.changes.confirmation import Confirmation
 from totemd.services.changes.service import ReplicatedConfiguration
-from totemd.sim.run import run_seed
-from totemd.sim.schedules.faults import PRESETS
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.verbs import crash
-from totemd.sim.witness.configuration import identity_of, key_line, with_witness
-from totemd.sim.world import World
 
 pytestmark = [pytest.mark.long, pytest.mark.simulation]
 

@@ -2,11 +2,11 @@
 
 import pytest
 
+from simulator.schedules.schedule import decode_schedule
+from simulator.witness import server
+from simulator.world import World
 from totemd.ownership.states import State
 from totemd.record import replace
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.witness import server
-from totemd.sim.world import World
 from totemd.wire.witness import Stake
 
 pytestmark = [pytest.mark.long, pytest.mark.simulation]

@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from simulator.history import Accepted, Calm, Configured, Delivered, End, Ended, GroupChanged, QuorumChanged, Started
+from simulator.host import Host
+from simulator.network import Network
+from simulator.run import Outcome, run_seed
+from simulator.schedules.faults import PRESETS, Faults, preset
+from simulator.schedules.generate import generate
+from simulator.schedules.schedule import Action, NetworkPath, Schedule, decode_schedule, encode_schedule
+from simulator.schedules.shrink import shrink, without_node
+from simulator.world import World
 from totemd.errors import ConfigError, OperatorError
-from totemd.sim.history import Accepted, Calm, Configured, Delivered, End, Ended, GroupChanged, QuorumChanged, Started
-from totemd.sim.host import Host
-from totemd.sim.network import Network
-from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedules.faults import PRESETS, Faults, preset
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule, decode_schedule, encode_schedule
-from totemd.sim.schedules.shrink import shrink, without_node
-from totemd.sim.world import World
 from totemd.totem.ring import Ring
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
@@ -282,7 +282,7 @@ def test_an_exception_in_a_node_is_a_violation(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_a_node_that_stays_alone_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("totemd.sim.run.SETTLE_TOKENS", 4)
+    monkeypatch.setattr("simulator.run.SETTLE_TOKENS", 4)
     monkeypatch.setattr(Network, "calm", lambda network: None)
     again = schedule("0.1 split 1,2|3")
     outcome = run_seed(1, nodes=(3, 3), faults=ALL, schedule=again)
@@ -317,7 +317,7 @@ def test_shrinking_keeps_to_its_budget() -> None:
 
 
 def test_an_endless_simulation_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("totemd.sim.world.STEPS_MAX", 50)
+    monkeypatch.setattr("simulator.world.STEPS_MAX", 50)
     world = World(schedule())
     world.play(5.0)
     assert [violation.property for violation in world.violations] == ["bounded work"]

@@ -3,9 +3,9 @@
 import pytest
 
 from markers import slow
-from totemd.sim.history import Accepted, Delivered
-from totemd.sim.schedules.schedule import NetworkPath, decode_schedule
-from totemd.sim.world import World
+from simulator.history import Accepted, Delivered
+from simulator.schedules.schedule import NetworkPath, decode_schedule
+from simulator.world import World
 from totemd.wire.packets import PacketType, unbundled
 from worlds.detector_world import events
 

@@ -3,8 +3,8 @@
 import pytest
 
 from markers import slow
-from totemd.sim.history import Accepted, Delivered
-from totemd.sim.schedules.schedule import NetworkPath
+from simulator.history import Accepted, Delivered
+from simulator.schedules.schedule import NetworkPath
 from totemd.wire.packets import PacketType, decode_packet
 from worlds.node_world import World
 

@@ -34,7 +34,7 @@ READ_ONLY = """
     cluster link list, cluster config show, cluster config diff, cluster config validate, cluster config history,
     cluster config get, cluster mcast-addr, doctor, service list, service status, files status, files ls,
     files get, files watch, files wait, files old, files outcome, files verify, files log, files locks, web token,
-    web status, files cat, alerts, alerts list, alerts follow, witness status, decode, demo, simulate,
+    web status, files cat, alerts, alerts list, alerts follow, witness status, decode, demo,
     service diff,
     service history
 """

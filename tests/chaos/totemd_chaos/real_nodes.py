@@ -6,9 +6,9 @@ cannot. Such a message is *torn*, and no node is required to deliver it. It is a
 ring.
 """
 
+from simulator.checkers.chronicle import IndexedHistory, Span, read
+from simulator.history import Accepted, Delivered, Event, GroupChanged, History, LifeId, MessageId, Process
 from totemd.ids import NodeId
-from totemd.sim.checkers.chronicle import IndexedHistory, Span, read
-from totemd.sim.history import Accepted, Delivered, Event, GroupChanged, History, LifeId, MessageId, Process
 
 
 def torn_messages(history: History, real: frozenset[NodeId]) -> frozenset[MessageId]:

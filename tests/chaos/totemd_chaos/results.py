@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from simulator.history import Accepted, Configured, Delivered, Event, GroupChanged
 from totemd.ids import RingId
-from totemd.sim.history import Accepted, Configured, Delivered, Event, GroupChanged
 from totemd.totem.api import MembershipKind
 from totemd_chaos.checks import MEBIBYTE, Usage
 

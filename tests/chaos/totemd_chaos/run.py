@@ -11,10 +11,10 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from simulator.checkers import ALL, Checker, check
+from simulator.history import Calm, Event, Limits, Stopping, Violation
 from totemd.client import TotemdClientError
 from totemd.ids import NodeId
-from totemd.sim.checkers import ALL, Checker, check
-from totemd.sim.history import Calm, Event, Limits, Stopping, Violation
 from totemd_chaos.checks import exit_faults, log_faults, own_ends, resource_faults, usage_of
 from totemd_chaos.file_programs import FilePrograms
 from totemd_chaos.real_nodes import torn_messages, without

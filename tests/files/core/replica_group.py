@@ -4,6 +4,7 @@ from collections import deque
 from math import inf
 from random import Random
 
+from simulator.stores import Disk
 from totemd.errors import BadPacket
 from totemd.files.core.effects import (
     Answer,
@@ -21,7 +22,6 @@ from totemd.files.core.messages import decode_message, encode_message
 from totemd.files.core.operations import Change
 from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.steps import Put
-from totemd.sim.stores import Disk
 from totemd.wire.witness import StoreReport
 
 TICK_S = 0.02

@@ -1,7 +1,7 @@
 """Simulated rings with production timeouts, for tests of failure detection, the quorum lease and quarantine."""
 
-from totemd.sim.checkers import check_all
-from totemd.sim.history import Configured, Limits, QuorumChanged
+from simulator.checkers import check_all
+from simulator.history import Configured, Limits, QuorumChanged
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.membership.state import RING_SEQ_MARGIN
 from worlds.node_world import World

@@ -11,6 +11,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
+from simulator.checkers.reads import ReadChecker
+from simulator.process import Guest
+from simulator.schedules.schedule import Action, NetworkPath, Schedule
+from simulator.services.cluster import ServiceCluster
+from simulator.services.files import is_writable
+from simulator.stores import Disk
+from simulator.world import World
 from totemd.documents import encode
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import MakeDirectory, Put
@@ -18,13 +25,6 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, ROOT
 from totemd.services.questions.topics import ASSESS
-from totemd.sim.checkers.reads import ReadChecker
-from totemd.sim.process import Guest
-from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
-from totemd.sim.services.cluster import ServiceCluster
-from totemd.sim.services.files import is_writable
-from totemd.sim.stores import Disk
-from totemd.sim.world import World
 from totemd.wire.packets import decode_packet, unbundled
 
 SERVICES = 16

@@ -2,11 +2,11 @@
 
 from random import Random
 
-from totemd.sim import world as simulated
-from totemd.sim.checkers import check_all
-from totemd.sim.history import Delivered, End, Limits
-from totemd.sim.schedules.schedule import NetworkPath, Schedule
-from totemd.sim.verbs import leave
+from simulator import world as simulated
+from simulator.checkers import check_all
+from simulator.history import Delivered, End, Limits
+from simulator.schedules.schedule import NetworkPath, Schedule
+from simulator.verbs import leave
 
 NEVER_S = 1e9
 LOCAL = NetworkPath(delay_s=0.0005, jitter=0.6)

@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from totemd.ids import NodeId, RingId
-from totemd.sim.history import (
+from simulator.history import (
     Accepted,
     Calm,
     Configured,
@@ -28,6 +27,7 @@ from totemd.sim.history import (
     Started,
     Synchronized,
 )
+from totemd.ids import NodeId, RingId
 from totemd.totem.api import MembershipKind
 
 

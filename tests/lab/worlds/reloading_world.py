@@ -2,8 +2,8 @@
 
 from collections import namedtuple
 
+from simulator.config_files import configuration, configuration_text
 from totemd.managed.editing.settings import parse_key, with_setting
-from totemd.sim.config_files import configuration, configuration_text
 from totemd.totem.effects import Log
 from totemd.totem.membership.state import RING_SEQ_MARGIN
 from worlds.node_world import World

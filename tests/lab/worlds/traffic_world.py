@@ -2,10 +2,10 @@
 
 from collections import Counter
 
+from simulator.schedules.schedule import Action, NetworkPath
 from totemd.client.records import decode_nodes, decode_status
 from totemd.diagnosis.explanation import explain
 from totemd.limits import IP_UDP_HEADERS
-from totemd.sim.schedules.schedule import Action, NetworkPath
 from totemd.totem.membership.state import RING_SEQ_MARGIN
 from worlds.node_world import World
 

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from markers import slow
+from simulator.history import Delivered, QuorumChanged
+from simulator.verbs import will
 from totemd.node.paths.reception import PROBATION_S, Reception
-from totemd.sim.history import Delivered, QuorumChanged
-from totemd.sim.verbs import will
 from totemd.totem.membership import merging
 from totemd.wire import routes
 from totemd.wire.packets import HoldCancel, PacketType, decode_packet

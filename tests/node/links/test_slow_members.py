@@ -3,9 +3,9 @@
 import pytest
 
 from markers import slow
+from simulator.schedules.schedule import decode_schedule
+from simulator.world import World
 from totemd.node.reporting.slow_members import SLOW_MEMBER, PathQueue, slow_members
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.world import World
 
 
 def streaming(listed, running, senders):

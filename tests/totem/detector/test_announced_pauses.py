@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from simulator.schedules.schedule import decode_schedule
+from simulator.verbs import HOST_ACTIONS
+from simulator.world import World
 from totemd.client import files, open_files
 from totemd.client.blocking import connect
-from totemd.sim.schedules.schedule import decode_schedule
-from totemd.sim.verbs import HOST_ACTIONS
-from totemd.sim.world import World
 from totemd.testing import Cluster
 from totemd.totem.capabilities import PAUSE_ABSENCE
 from totemd_lab.waiting import wait_until

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.sim.checkers.links import largest_ring
+from simulator.checkers.links import largest_ring
 from totemd.totem.detector.blame import Measurement, blocking_cut, culprits
 from totemd.wire.heartbeat import Condition
 

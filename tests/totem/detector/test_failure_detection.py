@@ -4,12 +4,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from simulator.history import Configured, QuorumChanged
+from simulator.verbs import will
 from totemd.errors import ServiceError
 from totemd.node.node import SBD_GROUP
 from totemd.node.reporting.status import status
 from totemd.node.reporting.timeout_report import SILENCE
-from totemd.sim.history import Configured, QuorumChanged
-from totemd.sim.verbs import will
 from totemd.totem.causes import CauseKind
 from totemd.totem.detector import heartbeats
 from totemd.wire.packets import PacketType

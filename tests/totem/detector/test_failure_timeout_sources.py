@@ -2,10 +2,10 @@
 
 import pytest
 
+from simulator.config_files import address, configuration_text
 from totemd.config.load import load
 from totemd.config.model import TimeoutSource
 from totemd.errors import ConfigError
-from totemd.sim.config_files import address, configuration_text
 
 MANAGED = {"cluster_id": "0123456789abcdef" * 2}
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from markers import slow
-from totemd.sim.history import Configured, Delivered, QuorumChanged
+from simulator.history import Configured, Delivered, QuorumChanged
 from totemd.totem.detector.state import NoVoting
 from totemd.wire.packets import Mcast, OrfToken, PacketType, decode_packet
 from worlds.detector_world import events, formed, links_of, stall

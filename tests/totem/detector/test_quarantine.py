@@ -2,8 +2,8 @@
 
 import pytest
 
+from simulator.history import Configured
 from totemd.errors import ServiceError
-from totemd.sim.history import Configured
 from totemd.totem.detector.quarantine import LONG_PROBATION_S, Reason
 from worlds import detector_world
 from worlds.detector_world import cut_off, events, form_anew, lost_quorum, power_off, went_on_without

@@ -9,10 +9,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 import markers
+from simulator.checkers import check_all
+from simulator.history import Configured, Limits
+from simulator.schedules.schedule import NetworkPath
 from totemd.node.voting import BOUND_FILE, LOWER_AFTER_S
-from totemd.sim.checkers import check_all
-from totemd.sim.history import Configured, Limits
-from totemd.sim.schedules.schedule import NetworkPath
 from worlds.detector_world import (
     WAYS,
     announce_pause,

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from totemd.sim.history import Delivered
+from simulator.history import Delivered
 from totemd.totem.membership.state import RING_SEQ_MARGIN
 from worlds.detector_world import events, links_of, lost_quorum, went_on_without
 from worlds.node_world import World

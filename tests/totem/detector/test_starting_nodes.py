@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from totemd.sim.history import Configured
+from simulator.history import Configured
 from totemd.totem.membership.state import RING_SEQ_MARGIN
 from worlds.detector_world import announce_pause, cut_off, events
 from worlds.node_world import World

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from markers import slow
-from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
-from totemd.sim.schedules.schedule import NetworkPath
+from simulator.history import Delivered, GroupChanged, QuorumChanged
+from simulator.schedules.schedule import NetworkPath
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
 from totemd.wire.packets import PacketType
 from worlds.detector_world import cut_off, events, just_formed, links_of

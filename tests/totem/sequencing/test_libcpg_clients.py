@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from markers import slow
+from simulator.history import Delivered, GroupChanged, QuorumChanged
+from simulator.process import Guest
 from totemd.config.model import CmapEntry, CmapType
-from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
-from totemd.sim.process import Guest
 from totemd.totem.ordering.token import REPAIR_WAIT_S
 from totemd.wire.packets import PacketType
 from worlds.detector_world import events, links_of

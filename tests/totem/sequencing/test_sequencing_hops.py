@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from markers import slow
-from totemd.sim.history import Accepted, Delivered
-from totemd.sim.schedules.schedule import NetworkPath
+from simulator.history import Accepted, Delivered
+from simulator.schedules.schedule import NetworkPath
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
 from worlds.detector_world import events, just_formed, rings
 

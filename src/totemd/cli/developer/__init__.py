@@ -1,1 +1,1 @@
-"""The totemctl commands for developers and first-time users: `simulate`, `decode` and `demo`."""
+"""The totemctl commands for developers and first-time users: `decode` and `demo`."""

@@ -17,8 +17,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from pathlib import Path
 
-from totemd.ids import NodeId, RingId
-from totemd.sim.history import (
+from simulator.history import (
     Accepted,
     Configured,
     Delivered,
@@ -31,6 +30,7 @@ from totemd.sim.history import (
     QuorumChanged,
     Synchronized,
 )
+from totemd.ids import NodeId, RingId
 from totemd.totem.api import MembershipKind
 from totemd_lab.loopback import LoopbackNode
 from totemd_lab.namespaces import NamespaceNode, TotemdNode
