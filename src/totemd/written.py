@@ -1,17 +1,15 @@
 """Reads text that a person wrote, whichever editor saved it and wherever it was pasted from.
 
-Line numbers are kept. Errors never quote the text, which may hold secrets. corosync.conf uses only `wide_encoding`,
+Line numbers are kept. Errors never quote the text, which may hold secrets. corosync.conf is not read here,
 because it has to be read as corosync reads it.
 """
 
-import codecs
 import re
 from collections.abc import Iterator
 from typing import Final
 
 from totemd.errors import OperatorError
 
-_SAMPLE_BYTES: Final = 64
 _INVISIBLE: Final = "\ufeff\u200b\u200e\u200f\u2060"
 _BLANK: Final = rf"(?:[^\S\n]|[{_INVISIBLE}])"
 _SHELL_TOKEN: Final = rf"""(?x)
@@ -26,38 +24,18 @@ _SHELL_TOKEN: Final = rf"""(?x)
 _OPEN_CURLY_QUOTE: Final = "(?:^|=)[\u2018\u201c\u201e][^\u2018\u2019\u201c\u201d]*$"
 
 
-def wide_encoding(data: bytes) -> str:
-    """Return a name such as "UTF-16-LE" if `data` is in UTF-16 or UTF-32, and "" otherwise."""
-    # UTF-32 comes first, because its byte-order mark begins with that of UTF-16.
-    for name in ("UTF-32-LE", "UTF-32-BE", "UTF-16-LE", "UTF-16-BE"):
-        if data.startswith(getattr(codecs, f"BOM_UTF{name[4:6]}_{name[7:]}")):
-            return name
-    begin = data[:_SAMPLE_BYTES]
-    # Without a byte-order mark, UTF-16 shows itself by a NUL in every other byte.
-    for half, name in ((begin[1::2], "UTF-16-LE"), (begin[::2], "UTF-16-BE")):
-        if half.count(0) * 2 > len(half) and begin.strip(b"\0"):
-            return name
-    return ""
-
-
-def decode_loosely(data: bytes) -> str:
-    """Return normalized text, with U+FFFD for what cannot be decoded."""
-    return normalized(data.decode(wide_encoding(data) or "utf-8", "replace"))
-
-
 def decode_text(data: bytes, source: str) -> str:
-    """Return the normalized text of UTF-8, UTF-16 or UTF-32. Raise OperatorError, which names `source`.
-
-    Other encodings are not guessed, but pass where they cannot matter: in lines that are comments.
-    """
-    text = decode_loosely(data)
+    """Return the normalized text of a file in UTF-8. Raise OperatorError, which names `source`."""
+    try:
+        text = normalized(data.decode())
+    except UnicodeDecodeError as error:
+        number = normalized(data[: error.start].decode()).count("\n") + 1
+        raise OperatorError(f"{source} is not UTF-8 text: correct line {number}, or save the file as UTF-8") from None
     for number, line in enumerate(text.split("\n"), 1):
         if "\0" in line:
-            raise OperatorError(f"{source} is not UTF-8 text: line {number} contains a null byte")
+            raise OperatorError(f"{source} is not UTF-8 text: line {number} contains a null byte; save it as UTF-8")
         if line.lstrip().startswith("\x1b["):
             raise OperatorError(f"{source}, line {number}: remove the terminal's colour codes")
-        if "\ufffd" in line and not line.lstrip().startswith("#"):
-            raise OperatorError(f"{source} is not UTF-8 text: correct line {number}, or save the file as UTF-8")
     return text
 
 

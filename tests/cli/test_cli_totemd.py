@@ -180,7 +180,7 @@ def test_uidgid_file_that_cannot_be_read(check: Check, tmp_path: Path) -> None:
     (tmp_path / "uidgid.d" / "binary").write_bytes("uidgid {".encode("utf-16"))
     result = check(small_text("127.0.0.1"))
     assert result.status == 1
-    assert f"{tmp_path}/uidgid.d/binary: the file is encoded in UTF-16" in result.err
+    assert f"{tmp_path}/uidgid.d/binary:1: the line contains the control character '\\x00'" in result.err
     (tmp_path / "uidgid.d" / "binary").unlink()
     (tmp_path / "uidgid.d" / "loop").symlink_to("loop")
     (tmp_path / "uidgid.d" / "directory").mkdir()

@@ -16,12 +16,8 @@ Conf = Callable[..., str]
 
 
 @given(st.binary(max_size=200))
-def test_decoding_round_trips_or_fails_with_a_reason(data: bytes) -> None:
-    try:
-        text = decode(data, "f")
-    except ConfigError:
-        assert b"\0" in data or data[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-        return
+def test_decoding_round_trips(data: bytes) -> None:
+    text = decode(data)
     assert octets(text) == data.removeprefix(codecs.BOM_UTF8).rstrip(b"\0")
     legible(text).encode()
 
@@ -40,27 +36,30 @@ def test_decoding_round_trips_or_fails_with_a_reason(data: bytes) -> None:
 )
 def test_a_comment_in_any_encoding_is_a_comment(load_conf: Load, conf: Conf, encoding: str, comment: str) -> None:
     text = conf()
-    found = load_conf(decode(f"# {comment}\n{text}# {comment}".encode(encoding), "f"))
+    found = load_conf(decode(f"# {comment}\n{text}# {comment}".encode(encoding)))
     assert found.warnings == ()
     assert found.entries == load_conf(text).entries
 
 
 def test_a_clusters_name_keeps_its_bytes_in_the_multicast_address(load_conf: Load, conf: Conf) -> None:
     text = conf(totem="transport: udp\ncluster_name: Süd")
-    latin = load_conf(decode(text.encode("latin-1"), "f"))
+    latin = load_conf(decode(text.encode("latin-1")))
     # 4 * ord("S") + 2 * (0xfc - 256) + ord("d") is 0x1a8, and IPv4 takes the last byte modulo 255.
     assert latin.transport.mcast_address == "239.192.1.169"
     assert latin.cluster_name == r"S\xfcd"
     assert [(warning.line, warning.key) for warning in latin.warnings] == [(4, "totem.cluster_name")]
-    utf8 = load_conf(decode(text.encode(), "f"))
+    utf8 = load_conf(decode(text.encode()))
     assert utf8.transport.mcast_address != latin.transport.mcast_address
     assert utf8.cluster_name == "Süd"
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_wide_encodings_are_named(conf: Conf, encoding: str) -> None:
-    with pytest.raises(ConfigError, match=rf"^f: the file is encoded in {encoding.upper()[:6]}, not UTF-8.*iconv -f"):
-        decode(conf().encode(encoding), "f")
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+@pytest.mark.parametrize("start", ["", "# a comment\n"])
+def test_wide_encodings_are_refused(load_conf: Load, conf: Conf, start: str, end: str, encoding: str) -> None:
+    data = (start + conf()).replace("\n", end).encode(encoding)
+    with pytest.raises(ConfigError, match="save the file as UTF-8"):
+        load_conf(decode(data))
 
 
 def test_line_ends(load_conf: Load, conf: Conf) -> None:
@@ -72,7 +71,7 @@ def test_line_ends(load_conf: Load, conf: Conf) -> None:
 
 
 def test_trailing_nul_bytes_are_ignored(load_conf: Load, conf: Conf) -> None:
-    assert load_conf(decode(conf().encode() + bytes(500), "f")).entries == load_conf(conf()).entries
+    assert load_conf(decode(conf().encode() + bytes(500))).entries == load_conf(conf()).entries
 
 
 @pytest.mark.parametrize(

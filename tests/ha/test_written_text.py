@@ -17,9 +17,8 @@ from totemd.written import decode_text, shell_words
 
 def saved(text):
     """Yield the bytes of `text` in many forms. A ~ stands for any space."""
-    encodings = "utf-8", "utf-16-le", "utf-16-be"
-    for mark, end, space, encoding in product(("", "\ufeff"), ("\n", "\r\n", "\r"), " \xa0\u202f\u3000", encodings):
-        yield (mark + text.replace("\n", end).replace("~", space)).encode(encoding)
+    for mark, end, space in product(("", "\ufeff"), ("\n", "\r\n", "\r"), " \xa0\u202f\u3000"):
+        yield (mark + text.replace("\n", end).replace("~", space)).encode()
 
 
 def test_a_ruleset():
@@ -48,8 +47,15 @@ def test_an_agents_password_stays_as_typed():
 )
 def test_an_error_names_the_line_without_quoting_it(line):
     with pytest.raises(OperatorError, match="line 2") as caught:
-        list(shell_words(decode_text(b"# caf\xe9\n" + line, "f"), "f"))
+        list(shell_words(decode_text("# caf\xe9\r".encode() + line, "f"), "f"))
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+@pytest.mark.parametrize("text", ["# caf\xe9\nqemu\n", "qemu -name \u20ac\n"])
+def test_another_encoding_is_refused_by_name(encoding, text):
+    with pytest.raises(OperatorError, match=r"^/guests/vm is not UTF-8 text: .*line 1.*save .* as UTF-8"):
+        decode_text(text.encode(encoding), "/guests/vm")
 
 
 def test_words_are_those_of_a_shell():

@@ -69,7 +69,6 @@ def test_the_usual_forms_of_a_file_are_read(sample, tmp_path):
         whole.replace(b"\n", b" \n  "),
         whole.replace(b"-----\n-----", b"----------").rstrip(),
         b"\xef\xbb\xbf" + whole,
-        whole.decode().encode("utf-16"),
         "Bag Attributes\n  friendlyName: caf\xe9\n".encode("latin-1") + whole,
         openssl("x509", "-text", text=sample.leaf) + whole,
         openssl("ecparam", "-name", "prime256v1") + openssl("pkey", "-traditional", text=sample.key) + chain,
@@ -86,6 +85,7 @@ def test_unusable_files_are_explained(sample, tmp_path):
     locked = ("pkey", "-aes128", "-passout", "pass:secret")
     for data, text in (
         (b"", "not a PEM file"),
+        (sample.leaf.decode().encode("utf-16"), "Save a text file as UTF-8"),
         (ssl.PEM_cert_to_DER_cert(sample.leaf.decode()), "Convert a DER certificate"),
         (sample.leaf, "no private key"),
         (sample.key, "no certificate"),

@@ -77,8 +77,7 @@ def set_ruleset(session: Session, file: str, timeout_s: Timeout = 10.0) -> Firew
     shared = _current(session, "/")
     data = read_given(file, RULESET_MAX_BYTES)
     _check(session, data)
-    # Nodes of 0.3.0 read only the clean form.
-    data = plain_spaces(decode_text(data, file)).replace("\ufffd", "?").encode()
+    data = plain_spaces(decode_text(data, file)).encode()
     return _change(session, _put(shared, RULESET, data), timeout_s)
 
 

@@ -35,7 +35,7 @@ _MARK_SIZE_MAX: Final = 64 * 1024
 def describes_no_cluster(file: Path) -> bool:
     """Return whether the file is a packaged sample configuration, such as Debian's, that cannot form a cluster."""
     try:
-        text = decode(read_file(file, FILE_SIZE_MAX) or b"", str(file))
+        text = decode(read_file(file, FILE_SIZE_MAX) or b"")
         document = Document(text, str(file))
     except (ConfigError, MachineError):
         return False

@@ -4,23 +4,11 @@ Files are UTF-8. Invalid bytes are harmless in comments and names, so they are p
 `legible` turns into readable escapes.
 """
 
-import codecs
 
-from totemd.errors import ConfigError
-from totemd.written import wide_encoding
-
-
-def decode(data: bytes, file: str) -> str:
-    """Decode the contents of `file` and strip any byte-order mark. Raise ConfigError for UTF-16 and UTF-32."""
-    encoding = wide_encoding(data).rpartition("-")[0]
-    if encoding:
-        raise ConfigError(
-            f"the file is encoded in {encoding}, not UTF-8; "
-            f"save it as UTF-8, or convert it: iconv -f {encoding} -t UTF-8 {file} > new.conf",
-            file=file,
-        )
+def decode(data: bytes) -> str:
+    """Decode the contents of a file, and strip any byte-order mark."""
     # A power failure may leave a trailing block of NULs.
-    return data.removeprefix(codecs.BOM_UTF8).rstrip(b"\0").decode("utf-8", "surrogateescape")
+    return data.rstrip(b"\0").decode("utf-8-sig", "surrogateescape")
 
 
 def legible(text: str) -> str:

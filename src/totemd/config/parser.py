@@ -135,7 +135,9 @@ def _cleaned(raw: str) -> str:
         raise _SyntaxError(f"the line has {size} bytes; at most {LINE_SIZE_MAX} are allowed")
     line = raw.strip(_BLANKS)
     if not line.startswith("#") and (found := _CONTROL.search(line)):
-        raise _SyntaxError(f"the line contains the control character {found.group()!r}; remove it")
+        raise _SyntaxError(
+            f"the line contains the control character {found.group()!r}; remove it, or save the file as UTF-8"
+        )
     return line
 
 

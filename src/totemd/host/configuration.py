@@ -140,7 +140,7 @@ def read_text(file: Path) -> str:
         data = opened.read(FILE_SIZE_MAX + 1)
     if len(data) > FILE_SIZE_MAX:
         raise ConfigError(f"the configuration file is too large: the limit is {FILE_SIZE_MAX} bytes", file=str(file))
-    return decode(data, str(file))
+    return decode(data)
 
 
 def resolve(name: str, ip_version: str) -> list[str]:

@@ -187,7 +187,7 @@ def test_existing_warnings_are_not_repeated(run, daemon, file, capsys):
     ("data", "words"),
     [
         ("# Süd\n{}".encode("latin-1"), r':1: "# S\xfcd" is not UTF-8, which a replicated configuration requires'),
-        ("{}".encode("utf-16"), "the file is encoded in UTF-16, not UTF-8"),
+        ("{}".encode("utf-16"), "is not UTF-8"),
         (b"\xef\xbb\xbf{}", "every node that is present accepts it"),
     ],
 )

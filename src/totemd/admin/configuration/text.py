@@ -12,7 +12,7 @@ def read_text(path: str) -> str:
     data = read_given(path, FILE_SIZE_MAX)
     if not data.strip():
         raise CommandError(f"{path if path != '-' else 'standard input'} is empty")
-    text = decode(data, path)
+    text = decode(data)
     for number, line in enumerate(text.split("\n"), 1):
         if legible(line) != line:
             # Reject the text rather than guess its encoding and send the guess to all nodes.

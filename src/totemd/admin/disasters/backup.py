@@ -202,7 +202,7 @@ def _from_daemon(daemon: BlockingClient) -> Manifest:
     if active.cluster_id:
         text = daemon.config_show().text or ""
     else:
-        text = decode(read_file(Path(active.file), FILE_SIZE_MAX) or b"", active.file)
+        text = decode(read_file(Path(active.file), FILE_SIZE_MAX) or b"")
     if not parse(text, active.file).sections:
         raise CommandError(f"no backup was written, because {active.file} is missing or empty")
     removed = {node.nodeid for node in active.removed}

@@ -22,7 +22,7 @@ def read_leniently(path: Path) -> Section:
     """Parse a corosync.conf. A file that is missing, unreadable or malformed counts as empty."""
     try:
         with path.open("rb") as opened:
-            return parse(decode(opened.read(FILE_SIZE_MAX), str(path)), str(path))
+            return parse(decode(opened.read(FILE_SIZE_MAX)), str(path))
     except (OSError, ConfigError):
         return Section("", 0, [], [])
 

@@ -424,8 +424,4 @@ def _public_key(text: str, nodeid: NodeId) -> bytes | None:
 
 def _text(data: bytes) -> str:
     """Decode the content of corosync.conf as UTF-8, escaping invalid bytes so that the text can be replicated."""
-    try:
-        return legible(decode(data, ""))
-    except ConfigError:
-        # The file is unreadable, and the result is used only for comparison.
-        return data.decode("utf-8", "backslashreplace")
+    return legible(decode(data))

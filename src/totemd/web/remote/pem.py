@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from totemd.admin.errors import CommandError
 from totemd.host.paths import path_is_dir
 from totemd.host.web.authority import PEM, fingerprint_text
-from totemd.written import decode_loosely
+from totemd.written import normalized
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 
@@ -79,12 +79,14 @@ def _read(path: Path) -> bytes:
 
 def _blocks(path: Path, data: bytes) -> list[tuple[str, str]]:
     """Return the label and the body of each PEM block. Text between the blocks is ignored."""
-    _, *parts = _BEGIN.split(decode_loosely(data))
+    # PEM is ASCII, but the text around it may have any encoding.
+    _, *parts = _BEGIN.split(normalized(data.decode("ascii", "ignore")))
     if not parts:
         name = shlex.quote(str(path))
         raise CommandError(
-            f"{path} is not a PEM file: it has no line that starts with -----BEGIN. Convert a DER certificate with "
-            f"`openssl x509 -inform der -in {name}`, and PKCS#12 with `openssl pkcs12 -nodes -in {name}`"
+            f"{path} is not a PEM file: it has no line that starts with -----BEGIN. Save a text file as UTF-8. "
+            f"Convert a DER certificate with `openssl x509 -inform der -in {name}`, "
+            f"and PKCS#12 with `openssl pkcs12 -nodes -in {name}`"
         )
     blocks = []
     for label, rest in zip(parts[::2], parts[1::2], strict=True):

@@ -40,7 +40,7 @@ def report_existing_node(arguments: Namespace, files: NodeFiles, cluster: str, c
     data = read_file(files.config, FILE_SIZE_MAX)
     if data is None or describes_no_cluster(files.config):
         return False
-    document = Document(decode(data, str(files.config)), str(files.config))
+    document = Document(decode(data), str(files.config))
     own_id = _check_cluster(document, cluster, cluster_id)
     node = _own_entry(document, files, cluster)
     if _is_rejected_as_removed(arguments):
