@@ -11,9 +11,6 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
-from site_redirects import as_html, redirect
-
-from totemd.web.manual import former_pages
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -45,7 +42,7 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add the files from outside docs/, one page with all examples, and a redirect for each former page."""
+    """Add the files from outside docs/, and one page with all examples."""
     for source in COPIED:
         files.append(File.generated(config, site_path(source), abs_src_path=str(source)))
     sections = [
@@ -54,8 +51,6 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
         if path.is_file() and "__pycache__" not in path.parts
     ]
     files.append(File.generated(config, "examples.md", content="\n".join(["# Examples\n", *sections])))
-    for former, page in former_pages().items():
-        files.append(File.generated(config, as_html(former), content=redirect(former, page)))
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:

@@ -59,7 +59,7 @@ def read(parser: argparse.ArgumentParser, words: tuple[str, ...], brief: str = "
 
 def programs() -> dict[str, Command]:
     """Return the command tree of each program, by name."""
-    parsers = (totemd._parser(), ctl.build_parser(old_spellings=False), files_daemon._parser(), runner.build_parser())
+    parsers = (totemd._parser(), ctl.build_parser(aliases=False), files_daemon._parser(), runner.build_parser())
     briefs = (
         "run one node of a Totem ring",
         "query and control totemd on this host",

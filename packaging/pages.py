@@ -28,7 +28,7 @@ from totemd.config.schema import Directive, Reload, Status
 from totemd.diagnosis.health.metrics import GAUGES
 from totemd.node.reporting.metrics import METRICS, description
 from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, EXIT_HELP, FILES_EXIT_HELP
-from totemd.spellings import ALIASES, OLD_SPELLINGS
+from totemd.spellings import ALIASES
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
 
@@ -370,6 +370,9 @@ A plain number is in seconds, unless the name says `ms`.
 If you repeat an option that takes one value, such as `--interface`, the command uses the last value and prints a
 warning. With `--json`, it prints that warning only after it has succeeded.
 
+You may abbreviate a long option as long as only one option begins that way; otherwise it is a usage error. Scripts must
+write options in full, because a new option can make an abbreviation ambiguous.
+
 ## Exit statuses
 
 Every command exits with 64 after a usage error. The general statuses apply to each `totemctl` command that states no
@@ -383,12 +386,6 @@ others.
 command. `totemctl version` means `totemctl --version`. These commands have further names, with the same options:
 
 {aliases}
-
-## Old spellings
-
-These take the same options.
-
-{spellings}
 """
 
 EXIT_STATUSES: Final = {
@@ -519,13 +516,11 @@ def commands_page() -> str:
     uses = Counter(argument_row(action, command) for command in commands for action in manuals._own_options(command))
     common = sorted(row for row, count in uses.items() if count >= COMMON_FROM)
     statuses = [(kind, " ".join(USAGE_STATUS.sub("", text).split()[2:])) for kind, text in EXIT_STATUSES.items()]
-    spellings = [(f"`{old}`", f"[`{new}`](#totemctl-{new.replace(' ', '-')})") for new, old in OLD_SPELLINGS.items()]
     aliases = [(f"`{name}`", ", ".join(f"`{alias}`" for alias in others)) for name, others in ALIASES.items()]
     head = COMMANDS_HEAD.format(
         aliases="\n".join(table(("command", "aliases"), aliases)),
         options="\n".join(table(("option", "description"), common)),
         statuses="\n".join(table(("kind", "statuses"), statuses)),
-        spellings="\n".join(table(("old spelling", "command"), spellings)),
     )
     described: Described = {}
     blocks = [block for command in commands for block in command_section(command, common, described)]

@@ -1,23 +1,6 @@
-"""Other spellings of totemctl's commands and options. Only the reference lists those of the commands."""
+"""The aliases of totemctl's commands, which only the reference lists, and the short forms of its options."""
 
 from typing import Final
-
-OLD_SPELLINGS: Final = {
-    "doctor": "cluster doctor",
-    "node usage": "cluster node usage",
-    "node log": "cluster node log",
-    "node drain": "cluster drain",
-    "node undrain": "cluster undrain",
-    "node pause": "pause",
-    "node shutdown": "shutdown",
-    "node kill": "kill",
-    "node readmit": "cluster readmit",
-    "node renew-session": "cluster renew-session",
-    "node set": "cluster node set",
-    "node votes": "votes",
-    "node remove": "cluster remove",
-}
-"""The old spelling of each command that has one."""
 
 ALIASES: Final = {
     "history": ("events", "log", "logs"),
@@ -64,11 +47,3 @@ An alias of a change must have only one possible meaning. `node stop` could mean
 
 SHORT_OPTIONS: Final = {"--all": "-a", "--count": "-n", "--limit": "-n", "--output": "-o", "--yes": "-y"}
 """The short form that an option has in every command. -f means --follow, so --force has none."""
-
-LATER_OPTIONS: Final = frozenset(
-    {"--change-id", "--details", "--fixed-startup", "--payload", "--plan", "--save", "--secret", "--stall-timeout"}
-)
-"""Options that were added beside released ones with the same first letters.
-
-An abbreviation keeps meaning the older option, because scripts may use it.
-"""

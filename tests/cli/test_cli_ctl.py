@@ -135,12 +135,12 @@ def test_refusal_is_one_line(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.Ca
 @pytest.mark.parametrize("node", ["n2", "2", "0x2"])
 def test_votes_by_name_or_id(ctl_run: Run, daemon: FakeDaemon, node: str) -> None:
     daemon.on("votes", {})
-    assert ctl_run("votes", node, "0") == 0
+    assert ctl_run("node", "votes", node, "0") == 0
     assert daemon.seen[-1] == ("votes", {"nodeid": 2, "votes": 0})
 
 
 def test_unknown_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl_run("votes", "n9", "1") == 1
+    assert ctl_run("node", "votes", "n9", "1") == 1
     error = capsys.readouterr().err
     assert "'n9' is not a node of this cluster" in error
     assert "n1, n2" in error
@@ -149,7 +149,7 @@ def test_unknown_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
 def test_ambiguous_node_argument(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     node = {"address": "a", "votes": 1, "local": False, "state": "member"}
     daemon.on("nodes", {"nodes": [node | {"nodeid": 1, "name": "2"}, node | {"nodeid": 2, "name": "x"}]})
-    assert ctl_run("votes", "2", "1") == 1
+    assert ctl_run("node", "votes", "2", "1") == 1
     assert (
         "'2' matches more than one node by name or id; known nodes: 2 has the id 1, x has the id 2"
         in capsys.readouterr().err
@@ -178,14 +178,14 @@ def track_then(daemon: FakeDaemon, do: str, *events: tuple[str, Frame]) -> None:
 def test_kill_waits_for_the_node_to_leave(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     change: Frame = {"kind": "transitional", "ring": RING, "members": [1, 3], "joined": [], "left": [2], "reason": "x"}
     track_then(daemon, "kill", ("membership", change), ("membership", change | {"kind": "regular"}))
-    assert ctl_run("kill", "n2", "--reason", "test") == 0
+    assert ctl_run("node", "kill", "n2", "--reason", "test") == 0
     assert ("kill", {"nodeid": 2, "reason": "test"}) in daemon.seen
     assert capsys.readouterr().out.startswith("n2 was told to exit; it left after ")
 
 
 def test_kill_of_a_node_that_stays(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     track_then(daemon, "kill")
-    assert ctl_run("kill", "n2", "--wait", "0.05") == 1
+    assert ctl_run("node", "kill", "n2", "--wait", "0.05") == 1
     assert "has not left the ring" in capsys.readouterr().err
 
 
@@ -196,12 +196,12 @@ def test_kill_refused_by_the_last_count(ctl_run: Run, daemon: FakeDaemon, capsys
 
     track_then(daemon, "kill")
     daemon.handlers["kill"] = refuse
-    assert ctl_run("kill", "n2") == 1
+    assert ctl_run("node", "kill", "n2") == 1
     assert "--force" in capsys.readouterr().err
 
 
 def test_kill_of_a_dead_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl_run("kill", "n4") == 1
+    assert ctl_run("node", "kill", "n4") == 1
     assert "it is not a member" in capsys.readouterr().err
 
 
@@ -214,10 +214,10 @@ def test_shutdown_waits_for_the_daemon_to_exit(
         return SILENCE
 
     daemon.handlers["shutdown"] = shutdown
-    assert ctl_run("shutdown") == 0
+    assert ctl_run("node", "shutdown") == 0
     assert "has left the ring" in capsys.readouterr().out
     daemon.on("shutdown", {})
-    assert ctl_run("shutdown", "--wait", "0.05") == 1
+    assert ctl_run("node", "shutdown", "--wait", "0.05") == 1
 
 
 def test_reload_shows_what_is_wrong(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -441,11 +441,11 @@ def test_permission_denied(
         ["expected", "0"],
         ["expected", "many"],
         ["expected", "4294967296"],
-        ["votes", "n1", "-1"],
+        ["node", "votes", "n1", "-1"],
         ["cpg"],
         ["cpg", "send", "chat"],
         ["cmap", "set", "a.b", "1", "--type", "u128"],
-        ["kill", "n1", "--wait", "nan"],
+        ["node", "kill", "n1", "--wait", "nan"],
         ["decode"],
     ],
 )
@@ -463,7 +463,7 @@ def test_wrong_usage_is_64(words: list[str], capsys: pytest.CaptureFixture[str])
         "watch",
         "top",
         "expected",
-        "votes",
+        "node votes",
         "cpg",
         "cpg join",
         "cpg send",
@@ -475,8 +475,8 @@ def test_wrong_usage_is_64(words: list[str], capsys: pytest.CaptureFixture[str])
         "cmap list",
         "cmap track",
         "stats",
-        "kill",
-        "shutdown",
+        "node kill",
+        "node shutdown",
         "reload",
         "replace-corosync",
         "decode",
@@ -513,12 +513,12 @@ def run_process(daemon: FakeDaemon, *words: str, encoding: str = "utf-8") -> "su
 def test_pause(ctl_run, daemon, capsys):
     given = []
     daemon.handlers["pause"] = lambda connection, ident, arguments: given.append(arguments) or {}
-    assert ctl_run("pause", "30") == 0
+    assert ctl_run("node", "pause", "30") == 0
     assert "wait up to 30 s for the node" in capsys.readouterr().out
     assert [arguments["seconds"] for arguments in given] == [30]
-    assert ctl_run("pause", "30", "--step-out") == 0
+    assert ctl_run("node", "pause", "30", "--step-out") == 0
     assert [arguments.get("step_out") for arguments in given] == [None, True]
-    assert ctl_run("pause", "61") == 64
+    assert ctl_run("node", "pause", "61") == 64
 
 
 def test_ctrl_c_is_quiet(daemon: FakeDaemon) -> None:
@@ -709,7 +709,7 @@ def object_of_the_error(capsys):
         "watch",
         "top",
         "expected",
-        "votes n1 1",
+        "node votes n1 1",
         "cpg join chat",
         "cpg send chat hello",
         "cpg groups",
@@ -718,8 +718,8 @@ def object_of_the_error(capsys):
         "cmap list",
         "cmap track a.",
         "stats",
-        "kill n1",
-        "shutdown",
+        "node kill n1",
+        "node shutdown",
         "reload",
         "cluster status",
         "cluster config show",

@@ -597,7 +597,7 @@ def test_multicast_must_outlast_the_snooping_timeout(
 
 
 def test_a_configuration_that_cannot_be_read(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl.main(["cluster", "doctor", "--config", str(tmp_path / "none"), "--json"]) == 1
+    assert ctl.main(["doctor", "--config", str(tmp_path / "none"), "--json"]) == 1
     (finding, *_) = json.loads(capsys.readouterr().out)["findings"]
     assert finding["verdict"] == "PROBLEM"
     assert "none" in finding["text"]
@@ -612,7 +612,7 @@ def test_two_doctors_on_loopback(tmp_path: Path) -> None:
         f" interface {{\n  mcastport: 15405\n }}\n}}\nnodelist {{\n{listed}}}\n"
     )
     command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(tmp_path / "none"), "--json"]
-    command += ["cluster", "doctor", "--config", str(tmp_path / "c"), "--seconds", "30", "--port", "15425"]
+    command += ["doctor", "--config", str(tmp_path / "c"), "--seconds", "30", "--port", "15425"]
     started = [subprocess.Popen([*command, "--node", name], stdout=subprocess.PIPE, text=True) for name in ("n1", "n2")]
     for process in started:
         out, _ = process.communicate(timeout=60)
@@ -636,7 +636,6 @@ def test_highest_port_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]
         "--socket",
         str(tmp_path / "none"),
         "--json",
-        "cluster",
         "doctor",
         "--config",
         doctor_file(tmp_path, 65530),
@@ -651,7 +650,7 @@ def test_port_too_high_for_a_second_link_is_rejected(tmp_path: Path, capsys: pyt
     node = "node {{\n nodeid: {0}\n name: n{0}\n ring0_addr: 127.0.0.{0}\n ring1_addr: 127.0.1.{0}\n}}\n"
     listed = node.format(1) + node.format(2)
     (tmp_path / "two").write_text(f"totem {{\n version: 2\n cluster_name: a\n}}\nnodelist {{\n{listed}}}\n")
-    words = ["--socket", f"{tmp_path}/none", "cluster", "doctor", "--config", f"{tmp_path}/two", "--node", "1"]
+    words = ["--socket", f"{tmp_path}/none", "doctor", "--config", f"{tmp_path}/two", "--node", "1"]
     assert ctl.main([*words, "--seconds", "0.1", "--port", "65534"]) == 64
     text = "--port 65534 is too high: the test port for link 1 would exceed 65535"
     assert f"{text}; the maximum is 65533" in capsys.readouterr().err
@@ -674,7 +673,7 @@ def test_a_broken_file_falls_back_to_the_active_configuration(
     shown.update({"what": "", "text": text, "file": "", "edited": True, "problem": "", "pending": None})
     with FakeDaemon(tmp_path / "socket") as daemon:
         daemon.on("config_show", shown)
-        words = ["--socket", str(daemon.path), "cluster", "doctor", "--config", str(tmp_path / "c"), "--seconds", "0.1"]
+        words = ["--socket", str(daemon.path), "doctor", "--config", str(tmp_path / "c"), "--seconds", "0.1"]
         assert ctl.main([*words, "--json"]) == 1
         findings = json.loads(capsys.readouterr().out)["findings"]
         assert "uses the running daemon's configuration" in findings[0]["remedy"]
@@ -696,7 +695,7 @@ def shown_of_links(
     with FakeDaemon(directory / "socket") as daemon:
         daemon.on("status", STATUS)
         daemon.on("nodes", {"nodes": [{**node, "links": links.get(node["nodeid"], [])} for node in LISTED["nodes"]]})
-        words = ["--socket", str(daemon.path), "cluster", "doctor", "--config", doctor_file(directory, 15465)]
+        words = ["--socket", str(daemon.path), "doctor", "--config", doctor_file(directory, 15465)]
         words += ["--node", "1", "--seconds", "0.1"]
         ctl.main(words)
         lines = [line for line in capsys.readouterr().out.splitlines() if line.split()[1] == "link"]

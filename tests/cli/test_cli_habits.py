@@ -1,6 +1,7 @@
 """totemctl accepts what people type from habit, and says when it ignores a value."""
 
 import json
+import re
 from argparse import Namespace
 
 import pytest
@@ -53,13 +54,33 @@ def test_no_harmful_meaning_is_guessed(parser, line):
         ("service stop web --change-id k", "--change-id k service stop web"),
         ("service --change-id=k stop web", "--change-id k service stop web"),
         ("lock a --change-id k -- true", "--change-id k lock a --wait 0 -- true"),
-        ("why --c /a", "why --config /a"),
-        ("service set a --sta 5", "service set a --startup-time 5"),
+        ("why --co /a", "why --config /a"),
         ("--ch k status", "--change-id k status"),
     ],
 )
 def test_two_lines_mean_the_same(parser, typed, meant):
     assert parse(parser, typed) == parse(parser, meant)
+
+
+@pytest.mark.parametrize(
+    ("line", "candidates"),
+    [("why --c /a", ("--config", "--change-id")), ("service set a --sta 5", ("--startup-time", "--stall-timeout"))],
+)
+def test_an_ambiguous_abbreviation_is_an_error_that_names_the_options(parser, line, candidates):
+    with pytest.raises(WrongUsage, match="ambiguous option") as refused:
+        parse(parser, line)
+    assert all(option in str(refused.value) for option in candidates)
+
+
+@pytest.mark.parametrize("group", ["", "cluster", "node"])
+def test_help_and_usage_errors_list_the_commands_without_their_aliases(commands, group, capsys):
+    (found,) = (command for command in commands if list(command.words[1:]) == group.split())
+    expected = sorted(child.words[-1] for child in found.children)
+    with pytest.raises(SystemExit):
+        ctl.main([*group.split(), "--help", "node"])
+    assert sorted(re.findall(r"(?m)^    ([a-z-]+)", capsys.readouterr().out)) == expected
+    assert ctl.main([*group.split(), "nonsense", "node"]) == 64
+    assert sorted(re.findall(r"'([a-z-]+)'", capsys.readouterr().err.partition("choose from")[2])) == expected
 
 
 def test_every_command_has_the_global_options_and_the_short_forms(commands):

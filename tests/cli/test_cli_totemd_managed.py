@@ -164,7 +164,7 @@ def test_unreadable_tickets_are_invalidated(tmp_path: Path, content: bytes | Non
     assert "all tickets are invalid" in logged[0]
 
 
-@pytest.mark.parametrize("command", [["why"], ["cluster", "doctor"]])
+@pytest.mark.parametrize("command", [["why"], ["doctor"]])
 def test_a_missing_address_is_explained_with_the_command_that_changes_it(
     machine: Machine, capsys: pytest.CaptureFixture[str], command: list[str]
 ) -> None:

@@ -18,7 +18,6 @@ from totemd.diagnosis.rules import RULES
 from totemd.diagnosis.rules.ring import MEASURED
 from totemd.node.nodelist import report
 from totemd.node.reporting.link_report import latent_warnings, link_warnings
-from totemd.spellings import OLD_SPELLINGS
 
 ROOT = Path(__file__).parents[2]
 OPENINGS = """
@@ -84,7 +83,7 @@ def test_every_remedy_is_a_sentence_whose_commands_exist(parser):
         assert not rule.command or advice.command in advice.text, code
         if rule.operation:
             command = re.match(r"[a-z -]+", operations[rule.operation])[0].strip()
-            assert any(f"totemctl {each}" in advice.text for each in (command, OLD_SPELLINGS.get(command))), code
+            assert f"totemctl {command}" in advice.text, code
 
 
 def test_every_link_leads_into_the_manual():

@@ -133,7 +133,7 @@ WITH_COMMANDS = [
 
 @pytest.fixture(scope="module")
 def parsers() -> dict[str, argparse.ArgumentParser]:
-    return {"totemctl": ctl.build_parser(old_spellings=False), "totemd": totemd._parser()}
+    return {"totemctl": ctl.build_parser(aliases=False), "totemd": totemd._parser()}
 
 
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=name_of)

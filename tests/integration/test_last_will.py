@@ -70,7 +70,7 @@ def test_a_clean_stop_is_not_a_crash_and_leaves_no_process(make_lab: LabMaker) -
     keepers = [child_of(node.pid) for node in lab.nodes]
     assert third.stop() == 0
     lab.wait_formed(timeout_s=SOON_S)
-    second.ctl("shutdown")
+    second.ctl("node", "shutdown")
     assert second.wait_end(SOON_S) == 0
     lab.wait_formed(timeout_s=SOON_S)
     first.wait_logged("; left with a goodbye: 2")

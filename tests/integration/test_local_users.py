@@ -106,7 +106,7 @@ def test_a_listed_user_cannot_make_persistent_changes(managed: BootedNode, by_ha
     for machine in (managed, by_hand):
         for words in (
             ["expected", "1"],
-            ["votes", "1", "1"],
+            ["node", "votes", "1", "1"],
             ["cluster", "expected", "1", "--yes"],
             ["cmap", "set", "quorum.expected_votes", "1"],
             ["cmap", "set", "quorum.cancel_wait_for_all", "1"],
@@ -117,8 +117,8 @@ def test_a_listed_user_cannot_make_persistent_changes(managed: BootedNode, by_ha
             assert "only root and the daemon's own user" in refused(machine, LISTED, "totemctl", *words), words
         for key in ("logging.logfile", "quorum.device.heuristics.exec_x", f"uidgid.uid.{OTHER}"):
             assert "CS_ERR_ACCESS" in refused(machine, LISTED, "corosync-cmapctl", "-s", key, "str", "/x")
-    for words in (["invite"], ["rotate-key"], ["renew-session"], ["leave"]):
-        refused(managed, LISTED, "totemctl", "cluster", *words)
+    for words in ("cluster invite", "cluster rotate-key", "node renew-session", "cluster leave"):
+        refused(managed, LISTED, "totemctl", *words.split())
     wait_quorate(managed)
 
 
@@ -142,7 +142,7 @@ def test_a_reader_has_read_only_access(managed: BootedNode) -> None:
         ["corosync-cmapctl", "-m", "stats"],
     ):
         managed.must(*user(READER), *words)
-    for words in (["cpg", "send", "chat", "x"], ["cmap", "set", "my.key", "1"], ["reload"], ["shutdown"]):
+    for words in (["cpg", "send", "chat", "x"], ["cmap", "set", "my.key", "1"], ["reload"], ["node", "shutdown"]):
         assert f"uid {READER} has read-only access" in refused(managed, READER, "totemctl", *words)
     for words in (["corosync-cmapctl", "-s", "my.key", "u8", "1"], ["corosync-cfgtool", "-R"], ["corosync-cpgtool"]):
         refused(managed, READER, *words)

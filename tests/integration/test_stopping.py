@@ -38,7 +38,7 @@ def test_libquorum_hears_of_the_stop_first(make_lab, tmp_path, way, channel):
             stopping.ctl("cluster", "leave")
         else:
             with faults.multicast_lost(stopping, percent=50):
-                stopping.stop() if way == "signal" else stopping.ctl("shutdown")
+                stopping.stop() if way == "signal" else stopping.ctl("node", "shutdown")
         assert wait_until(lambda: views(stays)[-1][1:] == (True, [1, 2]), 20)
     assert not views(stops)[-1][1]
     assert views(stops)[-1][0] < min(at for at, quorate, members in views(stays) if quorate and 3 not in members)

@@ -131,7 +131,7 @@ def test_a_joining_node_recovers_its_reservation_with_its_ticket(made: Pair) -> 
     assert code(given, tope, "tope") == "revoked"
     # The reservation remains until the node is removed.
     assert "name: tope" in made.hake.config.read_text()
-    made.hake.run("remove", "tope")
+    made.hake.run_node("remove", "tope")
     settled([made.hake, made.ling])
 
 
@@ -144,7 +144,7 @@ def test_a_removed_node_learns_nothing_and_cannot_admit_others(made: Pair) -> No
     given = parse_ticket(ticket(pike, "--ttl", "3600"))
     pike.stop()
     wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 2, 20)
-    hake.run("remove", "pike")
+    hake.run_node("remove", "pike")
     settled([hake, ling])
     had = pike.config.read_text(), keys_of(pike)
     before = made.standing()

@@ -45,7 +45,7 @@ def with_crash(cluster: LoopbackCluster, step: str, who: int, *command: str) -> 
     cluster.wait_quorate(others)
     victim.start(crash_at=step)
     cluster.wait_quorate()
-    cluster.nodes[0].ctl("cluster", *command, check=None)
+    cluster.nodes[0].ctl(*command, check=None)
     retry_until(f"{victim.name} to die at the step {step!r}", lambda: not victim.running())
     cluster.wait_quorate(others)
     victim.start()
@@ -66,7 +66,7 @@ def sending(node: LoopbackNode) -> bytes:
 @pytest.mark.parametrize(("step", "who"), CASES if ALL_STEPS else SHORT)
 def test_rotating_the_key(cluster: LoopbackCluster, step: str, who: int) -> None:
     before = sending(cluster.nodes[0])
-    with_crash(cluster, step, who, "rotate-key")
+    with_crash(cluster, step, who, "cluster", "rotate-key")
     agreed(cluster)
     if sending(cluster.nodes[0]) == before:
         cluster.nodes[0].ctl("cluster", "rotate-key")
@@ -87,10 +87,10 @@ def test_removing_a_node(cluster: LoopbackCluster, tmp_path: Path, step: str, wh
     first.ctl("cluster", "config", "apply", str(file))
     agreed(cluster)
     before = sending(first)
-    with_crash(cluster, step, who, "remove", ghost.name)
+    with_crash(cluster, step, who, "node", "remove", ghost.name)
     agreed(cluster)
     if ghost.address in first.config.read_text():
-        first.ctl("cluster", "remove", ghost.name)
+        first.ctl("node", "remove", ghost.name)
         agreed(cluster)
     assert ghost.address not in first.config.read_text()
     assert identity.uuid.hex() in first.config.read_text(), "its tombstone"

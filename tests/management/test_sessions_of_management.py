@@ -14,7 +14,7 @@ def test_a_hook_begins_a_new_session_and_the_cluster_goes_on(tmp_path: Path) -> 
         first, second, _ = cluster.nodes
         admitted = "node 1 (hake) is admitted"
         second.wait_logged(admitted, times=1)
-        first.ctl("cluster", "renew-session")
+        first.ctl("node", "renew-session")
         second.wait_logged(admitted, times=2)
         cluster.wait_quorate()
         with (

@@ -30,7 +30,6 @@ from debs import (
 
 from totemd import __version__
 from totemd.releases import PREVIOUS
-from totemd.web.manual import former_pages
 from totemd_lab.booted import BootedCluster, BootedNode
 from totemd_lab.booted.image import Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
@@ -187,9 +186,6 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     ran("dpkg-deb", "--extract", packages["totemd"], tree)
     assert ".symtab" not in ran("readelf", "--sections", *tree.rglob("*.so"))
-    pages = tree / "usr/share/doc/totemd/docs"
-    for former, page in former_pages().items():
-        assert (pages / former).samefile(pages / page)
     (wrapper,) = tree.rglob("ipmitool.sh")
     assert os.access(wrapper, os.X_OK)
     assert_locked(contents)

@@ -1,15 +1,11 @@
 """The current programs accept every command line and configuration that the released ones accepted."""
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from totemd.cli.ctl import build_parser
-from totemd.presentation.terminal.command_line import Parser
-from totemd.spellings import OLD_SPELLINGS
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.released import PRESENT, Installed
 
@@ -62,41 +58,9 @@ def test_released_options_and_arguments_still_parse(released: Installed) -> None
     assert not found, "\n".join(found)
 
 
-def lost_abbreviations(before: dict[str, Any], parser: Parser) -> Iterator[str]:
-    """Yield each abbreviation that meant one option, and is now ambiguous or means another."""
-    for option in before["options"]:
-        for prefix in (option[:length] for length in range(3, len(option))):
-            if sum(other.startswith(prefix) for other in before["options"]) > 1:
-                continue
-            meant = [match[1] for match in parser._get_option_tuples(prefix)]
-            if meant != [option] or prefix in parser._option_string_actions:
-                yield f"{parser.prog} {prefix}: was {option}, now {meant}"
-    for name, command in before["commands"].items():
-        yield from lost_abbreviations(command, parser.subcommands()[name])
-
-
-def test_released_abbreviations_keep_their_meaning(previous_release: Installed) -> None:
-    """A new option that takes one away belongs in LATER_OPTIONS."""
-    lines = sorted(set(lost_abbreviations(understood(previous_release, "totemctl", *GROUPS), build_parser())))
-    assert not lines, "\n".join(lines)
-
-
 def test_the_comparison_reaches_every_group_of_commands(previous_release: Installed) -> None:
     compared = understood(previous_release, "totemctl", *GROUPS)
     assert compared == understood(previous_release, "totemctl", *GROUPS, *compared["commands"])
-
-
-def test_the_current_spellings_accept_all_that_the_released_ones_did(third_release: Installed) -> None:
-    def find(syntax: Any, command: str) -> Any:
-        for word in command.split():
-            syntax = syntax and syntax["commands"].get(word)
-        return syntax
-
-    before, now = (understood(each, "totemctl", *GROUPS) for each in (third_release, PRESENT))
-    released = {current: syntax for current, old in OLD_SPELLINGS.items() if (syntax := find(before, old))}
-    # Advice for other nodes relies on the rest.
-    assert OLD_SPELLINGS.keys() - released.keys() == {"node usage", "node log"}
-    assert [line for current, syntax in released.items() for line in lost(syntax, find(now, current), current)] == []
 
 
 CONFIGURATIONS = {

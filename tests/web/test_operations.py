@@ -121,7 +121,7 @@ def commands(parser, words=()):
 
 
 def test_every_command_that_changes_something_is_in_the_catalogue():
-    existing = set(commands(ctl.build_parser(old_spellings=False)))
+    existing = set(commands(ctl.build_parser(aliases=False)))
     declared = set()
     for each in filter(lambda each: each.command, catalogue.declarations()):
         declared.add(max((name for name in existing if f"{each.command} ".startswith(f"{name} ")), key=len))

@@ -250,7 +250,7 @@ def test_commands_run_with_the_rights_of_the_logged_in_user(page, session, daemo
         assert '"command": "totemctl reload"' in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
         assert run(acting, "totemctl reload").status == 200
         assert ("reload", {}) in daemon.seen
-        for words in ("totemctl files rm -r /", "totemctl cluster expected N", "totemctl kill NODE", "sh"):
+        for words in ("totemctl files rm -r /", "totemctl cluster expected N", "totemctl node kill NODE", "sh"):
             assert "not allowed to run" in run(acting, words, "2; sh").text
     assert run(acting, "totemctl reload").status == 503
     assert "data-action" not in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
@@ -325,7 +325,7 @@ def test_commands_about_a_node_say_what_becomes_of_quorum():
 
 def test_the_agent_is_not_asked_to_run_another_command_than_the_one_shown():
     _, other, *_ = decode_nodes(NODES)
-    assert action("kill_node", node=other).run == {"command": "totemctl kill NODE", "nodeid": 2}
+    assert action("kill_node", node=other).run == {"command": "totemctl node kill NODE", "nodeid": 2}
     others = action("replace_node", node=other), action("invite", witness=True), action("revoke_ticket", ticket="a")
     assert [each.run for each in others] == [None] * 3
 
@@ -342,15 +342,6 @@ def test_each_remedy_with_an_operation_has_an_action():
     for operation in {rule.operation for rule in RULES.values()} - {""}:
         ((_, found),) = remedy_actions(Remedy("", "", operation, "", (2,), "web"), nodes)
         assert "{" not in found.request, operation
-
-
-@pytest.mark.parametrize(
-    "name",
-    ["api", "backup", "docker-and-libvirt", "ha-services", "maintenance", "nodes", "service", "testing", "tokens"],
-)
-def test_a_renamed_page_of_the_manual_opens_under_its_former_name(name):
-    template, _ = trio.run(manual.manual, {"page": name})
-    assert template == "manual.html"
 
 
 def test_the_links_of_the_manual_lead_to_its_headings():

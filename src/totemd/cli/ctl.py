@@ -38,7 +38,7 @@ from totemd.presentation.terminal.command_line import (
     seconds,
 )
 from totemd.presentation.terminal.once import Once
-from totemd.spellings import ALIASES, OLD_SPELLINGS
+from totemd.spellings import ALIASES
 
 _EPILOG: Final = f"""\
 --socket, --json and --change-id may stand before or after the command.
@@ -188,19 +188,14 @@ _NODE_GROUPS: Final = {
     "change": ("set", "votes", "remove"),
 }
 
-_UNLISTED: Final = {
-    "cluster node": "node",
-    **{old: command for command, old in OLD_SPELLINGS.items()},
-    **{alias: command for command, aliases in ALIASES.items() for alias in aliases},
-}
-"""The command that each old spelling and alias stands for."""
+_ALIASED: Final = {alias: command for command, aliases in ALIASES.items() for alias in aliases}
+"""The command that each alias stands for."""
 
 
-def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = True) -> Parser:
+def build_parser(words: Collection[str] | None = None, *, aliases: bool = True) -> Parser:
     """Build the argument parser of `totemctl`.
 
     Pass the command-line arguments as `words` to skip building large subcommands that are not needed.
-    Without `old_spellings`, the parser lacks the aliases too.
     """
     # The parsers of `cluster`, `files`, `web` and `alerts` are large, so skipping them speeds up startup.
     parser = Parser(
@@ -233,26 +228,26 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     _add_alerts(commands, common, fill=words is None or "alerts" in words)
     _add_witness_commands(commands, fill=words is None or "witness" in words)
     _add_offline_commands(commands)
-    if old_spellings:
-        _add_unlisted(parser)
+    if aliases:
+        _add_aliases(parser)
     return parser
 
 
 def _with_meant_groups(words: Collection[str]) -> set[str]:
-    """Return `words`, and the first word of each command of which they may be another spelling."""
+    """Return `words`, and the first word of each command of which they may be an alias."""
     typed = set(words)
-    return typed | {command.split()[0] for other, command in _UNLISTED.items() if typed.issuperset(other.split())}
+    return typed | {command.split()[0] for alias, command in _ALIASED.items() if typed.issuperset(alias.split())}
 
 
-def _add_unlisted(parser: Parser) -> None:
-    """Let each other spelling reach the command's own parser, so that the two cannot differ."""
-    for other, command in _UNLISTED.items():
-        *group_words, name = other.split()
+def _add_aliases(parser: Parser) -> None:
+    """Let each alias reach the command's own parser, so that the two cannot differ."""
+    for alias, command in _ALIASED.items():
+        *group_words, name = alias.split()
         group = parser.find(group_words)
         meant = parser.find(command.split())
         if group and meant:
             added = group.subcommands().setdefault(name, meant)
-            assert added is meant, other
+            assert added is meant, alias
 
 
 def _add_ring_commands(commands: Commands) -> None:

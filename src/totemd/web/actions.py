@@ -15,7 +15,6 @@ from totemd.diagnosis.finding import Remedy
 from totemd.diagnosis.names import counted
 from totemd.ha.forecast.results import QuorumForecast
 from totemd.record import record, replace
-from totemd.web.agent import arguments_for as arguments_for  # Its released import path.
 from totemd.web.agent_operations import OPERATIONS
 from totemd.web.fields import Field, argument_field
 

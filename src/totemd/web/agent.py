@@ -23,7 +23,7 @@ from totemd.errors import TotemdError, printable
 from totemd.presentation.terminal.interrupted import report_pending_change
 from totemd.presentation.terminal.once import Once
 from totemd.presentation.terminal.operations import local_session
-from totemd.web.agent_operations import CONFIGURATION_CHANGES, OPERATIONS, perform
+from totemd.web.agent_operations import CONFIGURATION_CHANGES, OPERATIONS, SENT_AS, perform
 
 ALLOWED_COMMANDS: Final = tuple(OPERATIONS)
 
@@ -86,7 +86,9 @@ class Agent:
         """
         async with self._lock:
             self._number += 1
-            request = {"number": self._number, "command": command, "nodeid": nodeid}
+            # Release 0.6 reads this; it goes with the next release.
+            sent = SENT_AS.get(command, command)
+            request = {"number": self._number, "command": sent, "nodeid": nodeid}
             try:
                 with trio.fail_after(ANSWER_S):
                     await self._stream.send_all(json.dumps(request).encode() + b"\n")
@@ -120,6 +122,9 @@ def arguments_for(entry: object, nodeid: object) -> list[str] | None:
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
     """Run an operation chosen in the web UI, if it is allowed, and return a reply with its output."""
+    for command, sent in SENT_AS.items():
+        if request.get("command") == sent:
+            request = {**request, "command": command}
     words = arguments_for(request.get("command"), request.get("nodeid"))
     if words is None:
         return {"number": request.get("number"), "text": "The web UI is not allowed to run this command."}

@@ -23,18 +23,25 @@ OPERATIONS: Final[dict[str, tuple[Operation[..., Any], dict[str, object]]]] = {
     "totemctl cluster rotate-key": (rotate_key, {}),
     "totemctl reload": (daemons.reload, {}),
     "totemctl cluster config rollback": (roll_back_configuration, {"version": None}),
-    "totemctl cluster doctor": (run_network_test, {}),
-    "totemctl kill NODE": (daemons.kill_node, {"reason": "totemctl kill"}),
-    "totemctl cluster readmit NODE": (daemons.readmit_node, {}),
-    "totemctl cluster remove NODE": (nodelist.remove_node, {}),
-    "totemctl shutdown": (daemons.shut_down, {}),
-    "totemctl pause 15": (daemons.pause, {"seconds": 15}),
+    "totemctl doctor": (run_network_test, {}),
+    "totemctl node kill NODE": (daemons.kill_node, {"reason": "totemctl node kill"}),
+    "totemctl node readmit NODE": (daemons.readmit_node, {}),
+    "totemctl node remove NODE": (nodelist.remove_node, {}),
+    "totemctl node shutdown": (daemons.shut_down, {}),
+    "totemctl node pause 15": (daemons.pause, {"seconds": 15}),
     "totemctl cluster leave": (nodelist.leave, {}),
 }
-"""Each request's operation and fixed arguments. NODE stands for a node id.
+"""Each request's operation and fixed arguments. NODE stands for a node id."""
 
-The requests are spelled like the commands of 0.2.0, because the server and the agent may be of different versions.
-"""
+SENT_AS: Final = {
+    "totemctl doctor": "totemctl cluster doctor",
+    "totemctl node kill NODE": "totemctl kill NODE",
+    "totemctl node readmit NODE": "totemctl cluster readmit NODE",
+    "totemctl node remove NODE": "totemctl cluster remove NODE",
+    "totemctl node shutdown": "totemctl shutdown",
+    "totemctl node pause 15": "totemctl pause 15",
+}
+"""The names by which the server and the agent of release 0.6 know some of the requests."""
 
 CONFIGURATION_CHANGES: Final = (rotate_key, roll_back_configuration, nodelist.remove_node, nodelist.leave)
 

@@ -19,49 +19,10 @@ DOCS: Final = _SHIPPED if path_is_dir(_SHIPPED) else Path(__file__).parents[3] /
 
 _LINK: Final = re.compile(r"(?:([\w-]+)\.md)?(#[\w-]+)?")
 
-# Addresses that a release has had or printed, and where their text is now. Bookmarks and older nodes still use them.
-# A heading needs an entry of its own only if the new page does not have it.
-RENAMED: Final = {
-    "api.md": "python-api.md",
-    "backup.md": "file-backup.md",
-    "coordination.md": "locks.md#lock-election-or-service",
-    "docker-and-libvirt.md": "containers.md#with-a-unit-of-your-own",
-    "elections.md": "locks.md#leader-election",
-    "elections.md#failover-time": "locks.md#how-long-a-failover-takes",
-    "ha-services.md": "services.md",
-    "maintenance.md": "upgrade.md",
-    "nodes.md": "change-node.md",
-    "performance.md#64-nodes": "limits.md#limits",
-    "replace-node.md": "change-node.md#replace-a-dead-node",
-    "replace-node.md#three-or-more-nodes": "change-node.md#replace-a-dead-node",
-    "replace-node.md#two-nodes-and-a-witness": "change-node.md#replace-a-dead-node",
-    "service.md": "installation.md",
-    "service.md#who-may-ask-the-daemon": "installation.md#client-access",
-    "testing.md": "test-clusters.md",
-    "tokens.md": "api-tokens.md",
-    "tutorial-services.md": "tutorial-admin.md#4-prepare-nginx",
-}
-
-
-def current_address(link: str) -> str:
-    """Return where a link within the manual, like "nodes.md#change-votes", leads in this release."""
-    if link in RENAMED:
-        return RENAMED[link]
-    page, _, anchor = link.partition("#")
-    if page in RENAMED:
-        return f"{former_pages()[page]}#{anchor}"
-    return link
-
-
-def former_pages() -> dict[str, str]:
-    """Return the file name of each page that is gone, with that of the page that has its text."""
-    return {former: address.partition("#")[0] for former, address in RENAMED.items() if "#" not in former}
-
 
 async def manual(query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
     """Build the view of one page of the manual."""
-    page = query.get("page", "index") + ".md"
-    name = former_pages().get(page, page).removesuffix(".md")
+    name = query.get("page", "index")
     if name not in _pages():
         return message_page("The installed manual has no such page.")
     return "manual.html", {"name": name, "html": await trio.to_thread.run_sync(render_page, name)}
@@ -69,7 +30,7 @@ async def manual(query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
 
 def manual_url(link: str) -> str:
     """Convert a link within the manual, like "health.md#quorum", into the web UI's URL; "" if it leads elsewhere."""
-    found = _LINK.fullmatch(current_address(link))
+    found = _LINK.fullmatch(link)
     if found is None or (found[1] and found[1] not in _pages()):
         return ""
     return (f"/manual?page={found[1]}" if found[1] else "") + (found[2] or "")

@@ -549,9 +549,9 @@ def test_edit_without_a_change(run: Run, capsys: pytest.CaptureFixture[str], mon
     assert capsys.readouterr().out == "You made no edits, so the configuration is unchanged.\n"
 
 
-def test_renew_session_reports_success(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_renew_session_reports_success(daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.on("renew_session", {})
-    assert run("--json", "renew-session") == 0
+    assert ctl.main(["--socket", str(daemon.path), "--json", "node", "renew-session"]) == 0
     assert json.loads(capsys.readouterr().out) == {"renewed": True, "changed": True}
 
 
@@ -647,7 +647,7 @@ def test_no_usable_temporary_directory(
 
 def process(daemon: FakeDaemon, *words: str) -> "subprocess.Popen[str]":
     return subprocess.Popen(
-        [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(daemon.path), "cluster", *words],
+        [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(daemon.path), *words],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -661,7 +661,7 @@ def test_ctrl_c_reports_that_the_change_continues(daemon: FakeDaemon, words: tup
     daemon.on("config_show", pending)
     for name in ("config_rollback", "config_rotate_key"):
         daemon.handlers[name] = lambda connection, ident, arguments: SILENCE
-    with process(daemon, *words) as ctl_process:
+    with process(daemon, "cluster", *words) as ctl_process:
         assert ctl_process.stdout is not None
         assert ctl_process.stderr is not None
         assert ctl_process.stdout.readline().startswith("Version 8, prepared by")
@@ -679,7 +679,7 @@ def test_ctrl_c_reports_that_the_change_continues(daemon: FakeDaemon, words: tup
         ("nodelist {\n node {\n  name: pike\n  leaving: yes\n }\n}\n", "pike will be removed from the cluster as soon"),
     ],
 )
-@pytest.mark.parametrize("words", [("remove", "pike"), ("leave",)])
+@pytest.mark.parametrize("words", [("node", "remove", "pike"), ("cluster", "leave")])
 def test_ctrl_c_during_node_removal(daemon: FakeDaemon, words: tuple[str, ...], text: str, told: str) -> None:
     asked = threading.Event()
 
@@ -697,14 +697,16 @@ def test_ctrl_c_during_node_removal(daemon: FakeDaemon, words: tuple[str, ...], 
         assert told in ctl_process.stderr.read()
 
 
-@pytest.mark.parametrize("words", [("remove", "pike"), ("leave",), ("link", "remove", "1")])
-def test_a_change_that_outlasts_the_command_timeout(run, daemon, capsys, words):
+@pytest.mark.parametrize(
+    "words", [("node", "remove", "pike"), ("cluster", "leave"), ("cluster", "link", "remove", "1")]
+)
+def test_a_change_that_outlasts_the_command_timeout(daemon, capsys, words):
     for name in ("cluster_remove", "cluster_leave", "cluster_remove_link"):
         daemon.on(name, SILENCE)
     daemon.on("config_show", {**SHOWN, "pending": PENDING})
     # The timeout applies to the change. However short it is, a responsive daemon is not reported as hung.
     for time_s in ("0.2", "0"):
-        assert run(*words, "--timeout", time_s) == 1
+        assert ctl.main(["--socket", str(daemon.path), *words, "--timeout", time_s]) == 1
         told = capsys.readouterr().err
         assert f"within {time_s} s; the nodes are already deciding on version 8" in told
 
@@ -717,7 +719,7 @@ def test_broken_pipe_during_progress_causes_no_traceback(daemon: FakeDaemon) -> 
 
     daemon.handlers["config_show"] = show
     daemon.handlers["config_rotate_key"] = lambda connection, ident, arguments: SILENCE
-    with process(daemon, "rotate-key") as ctl_process:
+    with process(daemon, "cluster", "rotate-key") as ctl_process:
         assert ctl_process.stdout is not None
         assert ctl_process.stderr is not None
         ctl_process.stdout.readline()

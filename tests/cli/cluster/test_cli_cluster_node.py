@@ -20,7 +20,7 @@ def run(tmp_path):
     write_file(tmp_path / "changes" / "committed", change.encode(), 0o600)
     config = tmp_path / "corosync.conf"
     config.write_text(f"system {{\nstate_dir: {tmp_path}\n}}\n")
-    command = ["--socket", str(tmp_path / "none.sock"), "cluster", "node", "set", "--config", str(config)]
+    command = ["--socket", str(tmp_path / "none.sock"), "node", "set", "--config", str(config)]
     return lambda words: ctl.main([*command, *words.split()])
 
 

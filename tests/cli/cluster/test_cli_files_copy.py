@@ -123,7 +123,7 @@ def removed(tmp_path, *options):
     """Run a removal that the daemon accepts, and return the exit status."""
     with FakeDaemon(tmp_path / "totemd.sock") as daemon:
         daemon.on("cluster_remove", {"nodeid": 4, "name": "pike", "version": 7, "sealed": True, "advice": ""})
-        return main(["--socket", str(daemon.path), *options, "cluster", "remove", "pike"])
+        return main(["--socket", str(daemon.path), *options, "node", "remove", "pike"])
 
 
 def test_a_removal_names_the_secrets_that_the_node_has_seen(store, tmp_path, capsys):

@@ -165,7 +165,7 @@ def test_empty_stores_give_up_the_only_replica_only_in_a_recovery(site, names):
             return all(host.store.status()["reason"] == "no_store" for host in survivors)
 
     wait_for("the stores have found no files", are_empty, 30)
-    refusal = hake.run("remove", "tope", status=1)
+    refusal = hake.run_node("remove", "tope", status=1)
     assert "tope may have the only one" in refusal
     wait_for("the stores are still empty", are_empty, 30)
 

@@ -65,7 +65,7 @@ def test_links_are_added_and_removed_while_the_cluster_runs(lab: LoopbackCluster
     wait_for(hake.log_tail(), lambda: hake.is_settled(2) or len(hake.status()["members"]) == 2, 15)
     third = [f"{host.name}={host.address.replace('127.0.0.', '127.0.8.')}" for host in members]
     assert "tope is not currently a member" in hake.run("link", "add", *third, status=1)
-    hake.run("remove", "tope")
+    hake.run_node("remove", "tope")
     settled([hake, ling])
     assert hake.ask("link", "add", *third[:2])["number"] == 2
     settled([hake, ling])

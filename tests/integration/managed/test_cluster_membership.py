@@ -78,9 +78,9 @@ def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
     before = unmoved([hake, ling, tope])
     pike = lab.add("pike", 4)
     assert "has been used" in pike.join(first, status=1)
-    assert "is this node" in hake.run("remove", "hake", status=1)
-    assert "is currently a member" in hake.run("remove", "tope", status=1)
-    assert "not a node of this cluster" in hake.run("remove", "cod", status=1)
+    assert "is this node" in hake.run_node("remove", "hake", status=1)
+    assert "is currently a member" in hake.run_node("remove", "tope", status=1)
+    assert "not a node of this cluster" in hake.run_node("remove", "cod", status=1)
     assert "is already a node" in tope_joins_again(tope, hake)
     assert unmoved([hake, ling, tope]) == before
     assert not pike.config.exists()
@@ -90,10 +90,10 @@ def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
     tope.stop()
     wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 2, 20)
     before_key = hake.key.read_bytes()
-    assert "Removed tope" in hake.run("remove", "tope")
+    assert "Removed tope" in hake.run_node("remove", "tope")
     settled([hake, ling])
     wait_for(hake.log_tail(), lambda: hake.key.read_bytes() != before_key, 10)
-    assert "already removed" in hake.run("remove", "tope", status=1)
+    assert "already removed" in hake.run_node("remove", "tope", status=1)
     before = unmoved([hake, ling])
     logged_before = [len(host.log.read_text()) for host in (hake, ling)]
     tope.start()
@@ -148,7 +148,7 @@ def test_remove_by_force_and_without_quorum(lab: LoopbackCluster) -> None:
     ling.start()
     settled([hake, ling])
     lost = hake.log.read_text().count("non-primary")
-    assert "Removed ling" in hake.run("remove", "ling", "--force")
+    assert "Removed ling" in hake.run_node("remove", "ling", "--force")
     settled([hake])
     wait_for(ling.log_tail(), lambda: not ling.running(), 10)
     # The node gave up its votes before leaving; otherwise one of two nodes could not have removed the other.
@@ -172,10 +172,10 @@ def test_the_others_remember_a_removed_node(lab: LoopbackCluster) -> None:
     uuid = bytes.fromhex(configuration_of(tope).local.uuid)
     tope.stop()
     wait_for(hake.log_tail(), lambda: len(hake.members()) == 2, 20)
-    hake.run("remove", "tope")
+    hake.run_node("remove", "tope")
     settled([hake, ling])
     for word in ("tope", "3"):
-        assert "already removed" in ling.run("remove", word, status=1)
+        assert "already removed" in ling.run_node("remove", word, status=1)
     # It was removed after the last renewal of the keys.
     assert "tope" in ling.run("rotate-key", "--node-keys", status=1)
     # With a new name, address and key, only its uuid gives the host away.
@@ -206,7 +206,7 @@ def test_a_third_node_replaces_a_dead_one_of_two(lab: LoopbackCluster) -> None:
         host.start()
     wait_for(lab.describe(), lambda: all(m.status() and m.status()["quorate"] for m in (hake, tope)), 20)
 
-    assert "two_node: 1" in hake.run("remove", "ling")
+    assert "two_node: 1" in hake.run_node("remove", "ling")
     settled([hake, tope])
     two_node(tope)
     tope.kill()

@@ -112,7 +112,7 @@ class DamagedNode:
         log = self.store.log if self.host.running() else self.host.log
         assert steps_in(log.read_text().splitlines()[-1], "n3", NAMES, {}) == expected
         assert set(expected) <= set(steps_in(self.ctl("n3", "health")[1], "n3", NAMES, {}))
-        doctor = self.ctl("n3", "cluster", "doctor", "--seconds", "1", "--node", "n3", *self.host.files)[1]
+        doctor = self.ctl("n3", "doctor", "--seconds", "1", "--node", "n3", *self.host.files)[1]
         assert all(command in doctor for _, command in expected), doctor
 
     def _type(self, name, command, ticket):

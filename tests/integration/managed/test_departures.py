@@ -61,7 +61,7 @@ def test_stopped_stores_hold_a_departure_up_also_after_a_restart(start):
     assert "on n1, n2, run: systemctl start totemd-files" in second.run("leave", status=1)
     replicas[0].start()
     wait_for("the store runs", lambda: replicas[0].socket.exists(), 20)
-    assert "run: systemctl start totemd-files" in first.run("remove", "n2", "--force", status=1)
+    assert "run: systemctl start totemd-files" in first.run_node("remove", "n2", "--force", status=1)
     assert first.config.read_text() == before
     replicas[1].start()
     assert_writes(replicas[1])
@@ -81,7 +81,7 @@ def test_a_node_that_crashes_halfway_returns_and_leaves_again(start):
         finally:
             replicas[0].resume()
     wait_for("the replica is missed", lambda: replicas[0].status()["reason"] == "no_majority", 20)
-    assert "may need the replica on n2" in first.run("remove", "n2", status=1)
+    assert "may need the replica on n2" in first.run_node("remove", "n2", status=1)
     second.start()
     assert_writes(replicas[0])
     second.run("leave")
@@ -113,7 +113,7 @@ def test_a_removal_returns_when_the_witness_has_recorded_it(start):
         wait_for("the files are covered", lambda: all(store.status()["witness"] == "ready" for store in replicas), 30)
         second.stop()
         wait_for_state("holding", first.socket)
-        assert first.ask("remove", "n2")["advice"] == ""
+        assert first.ask_node("remove", "n2")["advice"] == ""
         (record,) = witness.status()["clusters"]
         assert (counted(replicas[0]), len(record["nodes"])) == ([1], 1)
         assert_writes(replicas[0])
@@ -123,7 +123,7 @@ def test_the_replicas_follow_the_votes(start):
     nodes, replicas = start(3)
     first = nodes[0]
     replicas[2].stop()
-    assert "on n3, run: systemctl start totemd-files" in first.run("node", "set", "n2", "--votes", "0", status=1)
+    assert "on n3, run: systemctl start totemd-files" in first.run_node("set", "n2", "--votes", "0", status=1)
     nodes[1].stop()
     wait_for("the files are read-only", lambda: replicas[0].status()["reason"] == "no_majority", 20)
     assert "may need the replica on n2" in first.run("invite", "--replace", "n2", status=1)
@@ -131,9 +131,9 @@ def test_the_replicas_follow_the_votes(start):
     settled(nodes)
     assert_writes(replicas[0])
     for name, votes, expected in ("n3", 0, [1, 2]), ("n2", 0, [1]), ("n2", 1, [1, 2]):
-        assert first.ask("node", "set", name, "--votes", str(votes))["warnings"] == []
+        assert first.ask_node("set", name, "--votes", str(votes))["warnings"] == []
         assert counted(replicas[0]) == expected
-    assert "n1 alone would have quorum, but only 1 of 2" in first.run("node", "set", "n1", "--votes", "2")
+    assert "n1 alone would have quorum, but only 1 of 2" in first.run_node("set", "n1", "--votes", "2")
     text = first.config.read_text().replace("quorum_votes: 2", "quorum_votes: 3")
     (first.directory / "new").write_text(text)
     assert "n1 alone would" in first.run("config", "apply", str(first.directory / "new"), "--dry-run")

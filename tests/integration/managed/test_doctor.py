@@ -23,7 +23,7 @@ def examine(lab: NamespaceCluster, *nodeids: int) -> dict[int, Findings]:
     started = {}
     for node in map(lab.node, nodeids) if nodeids else lab.nodes:
         assert isinstance(node, TotemdNode)
-        command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(node.socket), "--json", "cluster", "doctor"]
+        command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(node.socket), "--json", "doctor"]
         command += ["--config", str(node.conf), "--node", str(node.nodeid), "--seconds", str(LISTEN_S)]
         started[node.nodeid] = subprocess.Popen(node.place.command(command), stdout=subprocess.PIPE, text=True)
     found: dict[int, Findings] = {}

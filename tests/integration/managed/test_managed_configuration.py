@@ -136,7 +136,7 @@ def test_one_full_disk_does_not_block_a_change(
     assert f"{full_disk.name} cannot store this version" in told
     assert "No space left on device" in told
     options = ["--seconds", "1", "--config", str(full_disk.config), "--state-dir", str(full_disk.state)]
-    found = full_disk.json("cluster", "doctor", *options, check=None)
+    found = full_disk.json("doctor", *options, check=None)
     assert [f["verdict"] for f in found["findings"] if f["check"] == "disk"] == ["PROBLEM"]
     assert "No space left" in first.ctl("cluster", "rotate-key").stdout
     assert {version(node) for node in cluster.nodes} == {version(first)}

@@ -309,7 +309,7 @@ def test_a_node_killed_or_removed_by_another_stays_down(power_on: PowerOn) -> No
     first.wait_active("totemd.service")
     ticket = first.must("totemctl", "cluster", "invite").split()[0]
     second.must("totemctl", "cluster", "join", ticket, "--node-name", "ling")
-    for command in (["kill", "ling"], ["cluster", "remove", "ling", "--force"]):
+    for command in (["node", "kill", "ling"], ["node", "remove", "ling", "--force"]):
         assert wait_until(lambda: "2 of 2" in second.property("totemd.service", "StatusText"), PATIENCE_S)
         first.must("totemctl", *command)
         assert wait_until(lambda: daemon_pid(second) == "0", PATIENCE_S), second.journal()

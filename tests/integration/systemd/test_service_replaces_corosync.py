@@ -102,7 +102,7 @@ def test_nothing_starts_corosync_beside_totemd(room: BootedCluster) -> None:
     install_package(machine)
     assert machine.systemctl("start", "pacemaker.service")[0] != 0
     machine.must("systemctl", "enable", "pacemaker.service")
-    doctor = machine.run("totemctl", "cluster", "doctor", "--seconds", "1", timeout_s=60)[1]
+    doctor = machine.run("totemctl", "doctor", "--seconds", "1", timeout_s=60)[1]
     assert "needed by pacemaker.service" in doctor, doctor
     assert running(machine, "totemd.service") == before
     assert running(machine, "corosync.service") == ("", "0")

@@ -1,4 +1,4 @@
-"""`totemctl cluster invite`, `remove`, `leave` and `shutdown`."""
+"""`totemctl cluster invite`, `leave` and `shutdown`, and `totemctl node remove`."""
 
 import signal
 from argparse import Namespace

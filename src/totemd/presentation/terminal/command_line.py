@@ -17,7 +17,7 @@ from typing import Any, Final, NoReturn
 from totemd import __version__, limits
 from totemd.durations import Duration
 from totemd.errors import TotemdError, printable, printable_lines
-from totemd.spellings import LATER_OPTIONS, SHORT_OPTIONS
+from totemd.spellings import SHORT_OPTIONS
 
 EXIT_OK: Final = 0
 EXIT_ERROR: Final = 1
@@ -48,7 +48,7 @@ def version_line(program: str) -> str:
         return f"{program} {__version__} (compiled)"
     try:
         # hatch_build.py writes this file if it tried to compile and failed.
-        with open(os.path.join(directory, "why_plain.txt"), encoding="utf-8", errors="replace") as file:
+        with open(os.path.join(directory, "why_plain.txt"), encoding="utf-8") as file:
             why = f": {file.read().strip()}"
     except OSError:
         why = ""
@@ -208,13 +208,8 @@ class Parser(argparse.ArgumentParser):
             _given.get({}).setdefault((scope, action.option_strings[-1]), []).append(value)
         return value
 
-    def _get_option_tuples(self, option_string: str) -> list[Any]:
-        matches = super()._get_option_tuples(option_string)
-        older = [match for match in matches if LATER_OPTIONS.isdisjoint(match[0].option_strings)]
-        return older if len(older) == 1 else matches
-
     def _check_value(self, action: argparse.Action, value: object) -> None:
-        # argparse would also suggest the unlisted commands.
+        # argparse would also suggest the aliases.
         if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
             listed = ", ".join(repr(command.dest) for command in action._choices_actions)
             raise argparse.ArgumentError(action, f"invalid choice: {value!r} (choose from {listed})")

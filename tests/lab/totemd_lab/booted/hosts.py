@@ -162,7 +162,7 @@ class HostCluster(cluster.WiredCluster[H]):
         """End a node's quarantine, which repeated faults would extend to minutes. Return the size of `peer`'s ring."""
         status = self.node(peer).status()
         if status.get("quarantined"):
-            self.shell(peer, f"totemctl cluster readmit {name}", check=False)
+            self.shell(peer, f"totemctl node readmit {name}", check=False)
         return len(status.get("members", ()))
 
     def wait_for_member(self, name: str, members: Sequence[str] = NAMES) -> None:

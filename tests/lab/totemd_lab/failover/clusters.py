@@ -62,7 +62,7 @@ class Totemd(WebServers):
 
     parts = ("nginx.service", IPV4, IPV6)
     move = "totemctl service move web {target}"
-    drain, undrain = "totemctl cluster drain {node}", "totemctl cluster undrain {node}"
+    drain, undrain = "totemctl node drain {node}", "totemctl node undrain {node}"
 
     def __init__(self, stack: ExitStack, options: str = "", *, witness: bool = False, image: Image = WORK_TREE) -> None:
         super().__init__(stack, image)

@@ -71,7 +71,7 @@ def _flapping(cluster: Product, node: BootedNode) -> Iterator[None]:
 
 @contextmanager
 def _paused_with_notice(cluster: Product, node: BootedNode) -> Iterator[None]:
-    cluster.shell(node.name, f"totemctl pause {2 * BYSTANDER_FAULT_S}")
+    cluster.shell(node.name, f"totemctl node pause {2 * BYSTANDER_FAULT_S}")
     with faults.paused(node):
         yield
 

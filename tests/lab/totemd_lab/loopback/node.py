@@ -155,13 +155,24 @@ class LoopbackNode(Node):
 
     def run(self, *words: str, status: int | None = 0, text: str = "") -> str:
         """Run `totemctl cluster WORDS`, assert the exit status, and return stdout and stderr."""
-        done = self.ctl("cluster", *words, check=status, text_in=text)
+        return self._output(("cluster", *words), status, text)
+
+    def run_node(self, *words: str, status: int | None = 0) -> str:
+        """Like `run`, for `totemctl node WORDS`."""
+        return self._output(("node", *words), status, "")
+
+    def _output(self, words: Sequence[str], status: int | None, text: str) -> str:
+        done = self.ctl(*words, check=status, text_in=text)
         assert "Traceback" not in done.stdout + done.stderr, done
         return done.stdout + done.stderr
 
     def ask(self, *words: str) -> Any:
         """Run `totemctl cluster WORDS`, which must print JSON and nothing else, and return that."""
         return json.loads(self.run(*words, "--json"))
+
+    def ask_node(self, *words: str) -> Any:
+        """Like `ask`, for `totemctl node WORDS`."""
+        return json.loads(self.run_node(*words, "--json"))
 
     @property
     def files(self) -> list[str]:

@@ -131,7 +131,7 @@ def _add_daemon_commands(commands: Commands) -> None:
     kill.add_argument(
         "--reason",
         metavar="TEXT",
-        default="totemctl kill",
+        default="totemctl node kill",
         help="the reason for the kill, which is written to the killed node's log",
     )
     kill.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
