@@ -27,7 +27,7 @@ UNKNOWN: Final = Release(0, 0)
 
 
 def release_of(version: str) -> Release:
-    """Return the release of a version such as "0.4.0" or "0.5.0.dev0"; UNKNOWN for any other text."""
+    """Return the release of a version such as "0.6.0" or "0.7.0.dev0"; UNKNOWN for any other text."""
     numbers = _LEADING_NUMBERS.match(version)
     if numbers is None:
         return UNKNOWN
@@ -37,8 +37,6 @@ def release_of(version: str) -> Release:
 CURRENT: Final = release_of(__version__)
 PREVIOUS: Final = Release(0, 6)
 """The oldest release beside which this one's stores, runners and questions work."""
-ASSUMED: Final = Release(0, 4)
-"""What a node counts as if no member remembers it: the last release whose daemons remember no versions."""
 
 WITNESS_ID: Final = 0
 """Takes the place of a node id for the witness."""
@@ -80,15 +78,13 @@ class ProgramVersion:
     part: str
     """One of "totemd", "totemd-files", "totemd-services" and "witness"."""
     version: str
-    """As exact as it is known, such as "0.5.0", "0.4" or "0.3 or older". Empty if no member remembers the node."""
+    """As exact as it is known, such as "0.7.0" or "0.6". Empty if no member remembers the node: it does not count."""
     is_present: bool
     """False if the node is not in the ring, or the witness is unreachable. `version` is then the last one seen."""
 
     @property
     def release(self) -> Release:
-        """The release that the program counts as."""
-        if not self.version:
-            return ASSUMED
+        """`version` as (major, minor), for comparisons."""
         return release_of(self.version)
 
     def __str__(self) -> str:
@@ -104,18 +100,24 @@ class ProgramVersion:
 
 @record
 class ClusterVersion:
-    """The oldest release among the daemons, stores and runners of the listed nodes, and the witness."""
+    """The oldest release among the daemons, stores and runners of the listed nodes, and the witness.
+
+    It does not fall below what this node has committed.
+    """
 
     version: str
-    """That release, such as "0.4"."""
+    """That release, such as "0.7"."""
     programs: tuple[ProgramVersion, ...]
-    """The programs that count. Of an absent node, that is only the oldest."""
+    """The programs of all listed nodes. Of an absent node, that is only the oldest."""
+    committed: str = ""
+    """The version from which this node cannot go back, because it stores data in that release's formats; or ""."""
 
     @staticmethod
-    def of(programs: Sequence[ProgramVersion]) -> "ClusterVersion":
+    def of(programs: Sequence[ProgramVersion], committed: Release = UNKNOWN) -> "ClusterVersion":
         """Return the version of a cluster that consists of `programs`."""
-        oldest = min(program.release for program in programs)
-        return ClusterVersion(str(oldest), tuple(programs))
+        oldest = min(program.release for program in programs if program.version)
+        committed_text = "" if committed == UNKNOWN else str(committed)
+        return ClusterVersion(str(max(oldest, committed)), tuple(programs), committed_text)
 
     @property
     def release(self) -> Release:
@@ -129,19 +131,23 @@ class ClusterVersion:
 
     def has(self, feature: Feature) -> bool:
         """Return whether the cluster may use `feature`."""
-        return self.release >= feature.since
+        return not self.older_than(feature.since)
+
+    def is_committed(self, release: Release) -> bool:
+        """Return whether this node may store data in the formats of `release`."""
+        return release_of(self.committed) >= release
 
     def older_than(self, release: Release) -> list[ProgramVersion]:
         """Return the oldest program of each node that keeps the cluster from reaching `release`, oldest first."""
         by_node: dict[int, ProgramVersion] = {}
         for program in sorted(self.programs, key=lambda program: program.release):
-            if program.release < release:
+            if program.version and program.release < release:
                 by_node.setdefault(program.nodeid, program)
         return list(by_node.values())
 
     def too_old(self) -> list[ProgramVersion]:
-        """Like `older_than`, for the previous release. A node that no member remembers is no sign of a skipped one."""
-        return [program for program in self.older_than(PREVIOUS) if program.version]
+        """Like `older_than`, for the previous release."""
+        return self.older_than(PREVIOUS)
 
     def refusal(self, feature: Feature) -> str:
         """Say who keeps the cluster from using `feature`, and what to do; "" if the cluster has it."""
@@ -153,7 +159,7 @@ class ClusterVersion:
             remedy += ", or remove from the cluster what is gone for good"
         return (
             f"cluster version {feature.since} is needed for {feature.name}, "
-            f"but it is held at {self.version} by {program_list(behind)}: {remedy}"
+            f"but it is held at {behind[0].release} by {program_list(behind)}: {remedy}"
         )
 
 

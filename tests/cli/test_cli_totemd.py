@@ -370,8 +370,8 @@ def test_daemon_lifecycle(make: MakeTotemd) -> None:
     daemon.wait_logged("stopping: received SIGTERM")
     assert "Traceback" not in daemon.text()
     assert os.listdir(daemon.run_dir) == []
-    # The table of versions is there only if the daemon has run for a second.
-    assert set(os.listdir(daemon.state)) - {"versions_1"} == {"history_1", "lease_bound", "ringid_1"}
+    # The files of versions are there only if the daemon has run for a second.
+    assert set(os.listdir(daemon.state)) - {"versions_1", "cluster_version"} == {"history_1", "lease_bound", "ringid_1"}
 
 
 def test_a_signal_while_trio_closes_its_sockets_prints_nothing() -> None:

@@ -44,7 +44,7 @@ from totemd.web.remote import sessions as web_sessions
 from totemd.web.remote.sessions import Sessions
 from totemd.wire.epochs import BLOCK
 from totemd_lab.slew import DAY_S, HOUR_S, KINDS, NODES, YEAR_S, WrongClocks
-from worlds.histories import Histories, Host
+from worlds.histories import Histories, Host, Releases
 from worlds.noting import HistoryWorld
 
 TODAY = 1_800_000_000
@@ -166,7 +166,9 @@ class Tokens(Services):
     def start(self, nodeid):
         super().start(nodeid)
         host = Host(self, nodeid)
-        tokens = self.nodes[nodeid] = api_tokens.ApiTokens(host, b"sea", lambda: self.unix_time(nodeid))
+        tokens = self.nodes[nodeid] = api_tokens.ApiTokens(
+            host, b"sea", lambda: self.unix_time(nodeid), Releases(True, True)
+        )
         tokens.host = host
         tokens.synchronized = tokens.retry_pending
 

@@ -300,8 +300,8 @@ async def test_newest_content_of_a_file_wins(world: World, nursery: trio.Nursery
     signal.raise_signal(signal.SIGTERM)
     assert await running.wait() == 0
     assert (world.path / "state" / "ev_tracking").read_bytes() == (49).to_bytes(4, "little")
-    # The table of versions is there only if the daemon has run for a second.
-    files = set(os.listdir(world.path / "state")) - {"versions_1"}
+    # The files of versions are there only if the daemon has run for a second.
+    files = set(os.listdir(world.path / "state")) - {"versions_1", "cluster_version"}
     assert files == {"ev_tracking", "history_1", "lease_bound", "ringid_1"}
 
 

@@ -1,22 +1,23 @@
-"""All members report the oldest release that any listed node was last seen with."""
+"""All members report the oldest release that any listed node was last seen with, and commit it."""
 
+from contextlib import nullcontext
 from functools import partial
 from itertools import product
 from random import Random
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import msgpack
 import pytest
-from test_node_stops import Caller
 
 from markers import slow
 from totemd import __version__, limits
 from totemd.client.records import decode_status
-from totemd.client.versions import version_in
 from totemd.config.model import WitnessSettings
-from totemd.errors import BadPacket
+from totemd.diagnosis.health import checks
+from totemd.errors import BadPacket, MachineError
 from totemd.record import replace
 from totemd.releases import (
-    CURRENT,
     PREVIOUS,
     UNKNOWN,
     ClusterVersion,
@@ -26,7 +27,14 @@ from totemd.releases import (
     Release,
     release_of,
 )
-from totemd.services.cluster_version import ROWS_MAX, STORE_AFTER_S
+from totemd.services.cluster_version import (
+    COMMIT_AFTER_S,
+    COMMIT_RETRY_S,
+    COMMITTED_FILE,
+    ROWS_MAX,
+    STORE_AFTER_S,
+    check_not_gone_back,
+)
 from totemd.services.votequorum import ties
 from totemd.totem import capabilities
 from totemd.totem.records import MemberRecord
@@ -46,7 +54,7 @@ class Upgrading(World):
             self.crash(nodeid)
         self.start(nodeid)
         node = self.lives[nodeid].node
-        node.versions._own = version
+        node._cluster_versions._version = version
         node.ring.records.provide(capabilities.VERSION, version.encode)
 
     def running(self):
@@ -68,14 +76,23 @@ class Upgrading(World):
             return True
 
         assert self.run(30, is_formed)
-        self.run(STORE_AFTER_S + 0.5)
+        self.run(STORE_AFTER_S + 2 * COMMIT_AFTER_S)
 
     def status(self, nodeid):
         return decode_status(msgpack.unpackb(msgpack.packb(self.lives[nodeid].node.status())))
 
     def agreed(self):
-        (version,) = {self.status(nodeid).cluster_version for nodeid in self.running()}
-        return version
+        """Return the version without what each node has committed by itself."""
+        (programs,) = {self.status(nodeid).cluster_version.programs for nodeid in self.running()}
+        return ClusterVersion.of(programs)
+
+    def committed(self):
+        """Return what each running node has committed, and check that its disk says so."""
+        found = [self.status(nodeid).cluster_version.committed for nodeid in self.running()]
+        assert found == [
+            self.hosts[nodeid].files.get(COMMITTED_FILE, b"").decode().strip() for nodeid in self.running()
+        ]
+        return found
 
 
 def cluster_of(*versions):
@@ -115,10 +132,12 @@ def test_members_agree_on_the_last_release_that_any_of_them_has_heard_of(seed):
         members = world.running()
         pooled = {nodeid: (step, *installed[nodeid]) for nodeid in members}
         for absent in world.hosts.keys() - members:
-            pooled[absent] = max(memory[member].get(absent, (-1, "0.4", Part.DAEMON)) for member in members)
+            pooled[absent] = max(memory[member].get(absent, (-1, "", Part.DAEMON)) for member in members)
         for member in members:
             memory[member] = pooled
-        expected = {nodeid: (release, part, nodeid in members) for nodeid, (_, release, part) in pooled.items()}
+        expected = {
+            nodeid: (release, part, nodeid in members) for nodeid, (_, release, part) in pooled.items() if release
+        }
         assert oldest(world.agreed()) == expected
         assert world.agreed().release == min(release_of(release) for release, _, _ in expected.values())
 
@@ -148,70 +167,106 @@ def test_members_that_saw_different_releases_in_one_ring_assume_the_older(first_
     assert world.agreed().version == "0.5"
 
 
-@pytest.mark.parametrize(("entry", "part"), [("files.slices", Part.STORE), ("totemd.services", Part.RUNNER)])
-def test_a_program_of_0_4_holds_the_version_back_while_it_runs_or_its_node_is_lost(entry, part):
-    world = cluster_of("0.5.0", "0.5.0")
-    for value, expected in ((b"x", "0.4"), (None, "0.5"), (b"x", "0.4")):
-        world.put(2, entry, value)
-        world.run(0.2)
-        assert world.agreed().version == expected
-    world.crash(2)
+@pytest.mark.parametrize(("entry", "part"), [("files.version", Part.STORE), ("services.version", Part.RUNNER)])
+def test_an_older_program_prevents_the_commit_while_it_runs_or_its_node_is_lost(entry, part):
+    world = cluster_of("0.7.0", "0.7.0", "0.6.0")
+    world.install(3, "0.7.0")
+    world.put(3, entry, b"0.6.0")
     world.form()
-    assert oldest(world.agreed())[2] == ("0.4", part, False)
+    assert world.committed() == ["0.6"] * 3
+    world.crash(3)
+    world.form()
+    assert oldest(world.agreed())[3] == ("0.6", part, False)
+    assert world.committed() == ["0.6"] * 2
+    world.install(3, "0.7.0")
+    world.put(3, entry, b"0.6.0")
+    world.form()
+    world.put(3, entry, b"0.7.0")
+    world.form()
+    assert world.committed() == ["0.7"] * 3
 
 
-@pytest.mark.parametrize(("group", "part"), [(b"totemd.files", Part.STORE), (b"totemd.services/a", Part.RUNNER)])
-def test_a_connected_program_without_any_entry_is_older_than_0_4(group, part):
-    class Client:
-        def push(self, event):
-            pass
-
-    world = cluster_of("0.5.0", "0.5.0")
-    life = world.lives[2]
-    life.call(lambda: life.node.cpg.join(Client(), group, 77))
-    world.run(0.2)
-    assert oldest(world.agreed())[2] == ("0.3", part, True)
-    assert not life.node.presence.all_honour_pauses()
-    world.put(2, "files.version" if part is Part.STORE else "services.version", b"0.5.0")
-    world.run(0.2)
-    assert world.agreed().version == "0.5"
-    assert life.node.presence.all_honour_pauses()
+def test_a_committed_version_stays_after_restarts_and_beside_a_node_that_went_back():
+    """[VER-6]"""
+    world = cluster_of("0.7.0", "0.7.0", "0.7.0")
+    del world.hosts[3].files[COMMITTED_FILE]
+    world.install(3, "0.6.0")
+    world.install(1, "0.7.0")
+    world.form()
+    assert world.committed() == ["0.7", "0.7", "0.6"]
+    status = world.status(1)
+    assert status.cluster_version.version == "0.7"
+    assert "(0.6.0)" in status.cluster_version.refusal(Feature("--live", Release(0, 7)))
+    assert checks.versions(SimpleNamespace(status=status)).code == "versions.gone_back"
 
 
-def test_a_program_that_exits_does_not_count_as_older_meanwhile():
-    world = cluster_of("0.5.0", "0.5.0")
-    runner = Caller(world, 2)
-    runner.ask("member_entry_set", name="services.version", value=b"0.5.0")
-    runner.ask("cpg_join", group=b"totemd.services/a")
-    world.run(0.2)
-    node = world.lives[1].node
-    assert node.cpg.members(b"totemd.services/a")
-    versions = []
-    node.api.entries.on_revised = lambda nodeid: versions.append(node.cluster_version().version)
-    runner.give_up()
-    world.run(0.2)
-    assert versions == ["0.5"]
+@pytest.mark.parametrize("count", [3, 4, 5])
+def test_a_node_that_was_never_seen_does_not_count_but_only_a_majority_commits(count):
+    """[VER-5]"""
+    world = Upgrading(count)
+    for nodeid in range(1, count):
+        world.install(nodeid, "0.7.0")
+        world.form()
+        version = world.status(1).cluster_version
+        assert version.version == "0.7"
+        assert version.has(Feature("--live", Release(0, 7)))
+        assert str(version.programs[-1]).endswith("(absent, version unknown)")
+        assert world.committed() == ["0.7" if 2 * nodeid > count else ""] * nodeid
+
+
+def test_a_new_node_does_not_commit_before_it_has_met_the_older_ones():
+    world = cluster_of("0.6.0", "0.6.0", None)
+    world.network.blocked = frozenset((a, b) for a, b in product(world.hosts, repeat=2) if (a > 2) != (b > 2))
+    world.install(3, "0.7.0")
+    world.form([1, 2], [3])
+    world.network.heal()
+    world.form()
+    assert world.committed() == ["0.6"] * 3
+
+
+def test_a_version_that_holds_only_for_a_moment_is_not_committed():
+    world = cluster_of("0.7.0", "0.7.0", "0.6.0")
+    world.install(3, "0.7.0")
+    for _ in range(8):
+        world.put(3, "files.version", b"0.6.0")
+        world.run(2.3 * COMMIT_AFTER_S)
+        world.put(3, "files.version", None)
+        world.run(0.8 * COMMIT_AFTER_S)
+    assert world.committed() == ["0.6"] * 3
+
+
+def test_a_version_counts_as_committed_only_once_it_is_on_disk():
+    world = cluster_of("0.7.0", "0.6.0")
+    life = world.lives[1]
+    host = life.node._cluster_versions._host
+    with patch.object(type(host), "persist", lambda _, name, data, stored=None: stored and stored("disk full")):
+        world.install(2, "0.7.0")
+        world.form()
+        assert world.committed() == ["0.6"] * 2
+    world.run(COMMIT_RETRY_S)
+    assert world.committed() == ["0.7"] * 2
 
 
 @pytest.mark.parametrize(
-    ("member", "expected"),
-    [
-        (MemberRecord(frozenset(), {}), "0.5"),
-        (MemberRecord(frozenset(), {}, is_known=False), "0.4"),
-        (MemberRecord(frozenset([capabilities.TOTEMD]), {}), "0.3"),
-    ],
-    ids=["corosync", "unseen", "first release"],
+    ("stored", "is_refused"), [(b"0.10\n", True), (b"1.0\n", True), (b"0.9\n", False), (b"\0\xff", False)]
 )
-def test_a_member_without_a_version_counts_unless_it_runs_corosync(member, expected):
-    world = cluster_of("0.5.0", None)
+def test_a_daemon_refuses_the_state_of_a_later_release(stored, is_refused):
+    with pytest.raises(MachineError, match="has reached version") if is_refused else nullcontext():
+        check_not_gone_back({COMMITTED_FILE: stored}.get, "0.9.1")
+
+
+def test_a_member_that_runs_corosync_does_not_count():
+    world = cluster_of("0.7.0", "0.6.0")
+    world.crash(2)
+    world.form()
     node = world.lives[1].node
-    node.ring.records.members[2] = member
-    world.lives[1].call(lambda: node.versions.on_announced(2))
-    assert world.agreed().version == expected
+    node.ring.records.members[2] = MemberRecord(frozenset(), {})
+    world.lives[1].call(lambda: node._cluster_versions.member_changed(2))
+    assert [program.nodeid for program in world.agreed().programs] == [1]
     world.form()
-    world.install(1, "0.5.0")
+    world.install(1, "0.7.0")
     world.form()
-    assert world.agreed().version == expected
+    assert [program.nodeid for program in world.agreed().programs] == [1]
 
 
 def test_the_witness_counts_for_all_members_and_is_remembered():
@@ -233,7 +288,9 @@ def test_the_witness_counts_for_all_members_and_is_remembered():
 
     assert after(1, None) == "the witness (absent, version unknown)"
     assert after(1, b"", Result.UNKNOWN) == "the witness (absent, version unknown)"
-    assert after(1, b"") == after(1, b"\x1b[2J") == after(2, b"0.5.2") == "the witness (0.4 or older)"
+    assert after(1, b"") == after(1, b"\x1b[2J") == "the witness (absent, version unknown)"
+    assert after(1, b"0.6.0") == "the witness (0.6.0)"
+    assert after(2, b"0.5.2") == "the witness (0.5.2)"
     assert after(1, None) == "the witness (0.5.2)"
     world.crash(2)
     world.form()
@@ -252,7 +309,7 @@ def test_a_damaged_table_counts_as_empty():
     world.install(1, "0.6.0")
     world.lives[1].node.ring.records.provide(capabilities.LAST_VERSIONS, lambda: data[:-1])
     world.form()
-    assert oldest(world.agreed())[2] == ("0.4", Part.DAEMON, False)
+    assert 2 not in oldest(world.agreed())
 
 
 def test_the_table_of_a_huge_cluster_fits_the_record_and_keeps_the_oldest():
@@ -268,16 +325,7 @@ def test_the_table_of_a_huge_cluster_fits_the_record_and_keeps_the_oldest():
     # A row that did not fit must not count on one member alone.
     world.start(2)
     world.form()
-    assert oldest(world.agreed())[3] == ("0.4", Part.DAEMON, False)
-
-
-def test_commands_judge_by_the_daemons_if_theirs_has_no_cluster_version():
-    status = cluster_of("0.5.0", "0.3.0", None).status(1)
-    assert version_in(status) is status.cluster_version
-    assert oldest(version_in(replace(status, cluster_version=None))) == {
-        1: (str(CURRENT), Part.DAEMON, True),
-        2: ("0.3", Part.DAEMON, True),
-    }
+    assert 3 not in oldest(world.agreed())
 
 
 @pytest.mark.parametrize("is_present", [True, False])

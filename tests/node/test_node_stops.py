@@ -9,7 +9,7 @@ from simulator.schedules.schedule import decode_schedule
 from simulator.world import World
 from totemd.ipc.native.cfg_requests import HISTORY_S
 from totemd.record import replace
-from totemd.services.api_tokens import sha256
+from totemd.services.token_table import sha256
 from totemd.totem.capabilities import QUESTIONS
 from worlds.detector_world import announce_pause, formed, lost_quorum, power_off, went_on_without
 from worlds.ipc_world import HELLO, Client

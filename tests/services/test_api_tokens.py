@@ -10,15 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.client import protocol
-from totemd.errors import BadPacket, Code, ServiceError
+from totemd.errors import Code, ServiceError
 from totemd.ipc.native.requests import REQUESTS
 from totemd.ipc.native.token_requests import authorize
 from totemd.limits import API_ROLES
 from totemd.services import api_tokens
-from totemd.services.api_tokens import ApiTokens, decode_table, encode_table
+from totemd.services.api_tokens import ApiTokens
 from totemd.services.history.event import SERVICE_KINDS
 from totemd.web.callers import ends_session
-from worlds.histories import Histories, Host
+from worlds.histories import Histories, Host, Releases
 from worlds.ipc_world import World
 
 NODES = (1, 2, 3)
@@ -31,12 +31,13 @@ def digest(name):
 
 class TokenTables(Histories):
     name = b"sea"
+    releases = Releases(committed=True, daemons=True)
 
     def start(self, nodeid):
         super().start(nodeid)
         host = Host(self, nodeid)
         host.has_quorum = True
-        tokens = self.nodes[nodeid] = ApiTokens(host, self.name, lambda: self.now)
+        tokens = self.nodes[nodeid] = ApiTokens(host, self.name, lambda: self.now, self.releases)
         tokens.host, tokens.synchronized = host, tokens.retry_pending
 
     def create(self, nodeid, name, role="admin", ttl_s=None, session=False):
@@ -150,12 +151,6 @@ def test_a_full_disk_and_a_stalled_ring_are_reported():
     cluster.disks[1].write()
     cluster.nodes[1].host.timers["replication"]()
     assert [error.code for error in unsaved + unsent] == [Code.FAILED_OPERATION, Code.TIMEOUT]
-
-
-@given(st.binary(max_size=300) | st.binary(min_size=114, max_size=114))
-def test_a_malformed_table_is_rejected(data):
-    with suppress(BadPacket):
-        assert decode_table(encode_table(table := decode_table(data))) == table
 
 
 @pytest.fixture

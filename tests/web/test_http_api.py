@@ -206,7 +206,9 @@ def test_token_commands(cluster, api, capsys):
 
     token = run("create", "cron", "--ttl=90d").out.strip()
     assert api("GET", "/whoami", role=token).body == {"name": "cron", "role": "viewer"}
-    assert token[-64:].encode() not in (cluster.nodes[0].state / "api_tokens_1").read_bytes()
+    stored = b"".join(file.read_bytes() for file in cluster.nodes[0].state.glob("*token*_1"))
+    assert stored
+    assert token[-64:].encode() not in stored
     assert "exists" in run("create", "cron", status=1).err
     assert "letters" in run("create", "a b", status=1).err
     run("revoke", "cron")

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, cast
 
 import trio
 
+from totemd import __version__
 from totemd.config.model import Configuration, LoggingSettings
 from totemd.daemon.clients.native import Clients
 from totemd.daemon.clients.qb_clients import QbClients, open_qb_sockets
@@ -75,6 +76,7 @@ from totemd.node.held_effects import HeldEffects
 from totemd.node.reporting.conditions import conditions
 from totemd.node.reporting.status import summary
 from totemd.node.voting import store_bound_at_start
+from totemd.services.cluster_version import check_not_gone_back
 from totemd.services.history.event import EventKind
 from totemd.services.questions.topics import WANTED_FLAG
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
@@ -175,6 +177,7 @@ class Daemon:
             self._epoll = opened.enter_context(closing(select.epoll()))
             self._transport = opened.enter_context(closing(self._open_transport()))
             self._state = StateDirectory(state_dir, configuration.local.nodeid)
+            check_not_gone_back(self._state.load, __version__)
             self._stored_ring_seq = self._state.load_ring_seq()
             store_bound_at_start(self._state.load, self._state.store, configuration.totem.silence_s)
             if self._state.warning:

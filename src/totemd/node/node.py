@@ -225,10 +225,8 @@ class Node:
             self._make_history(boot)
         self.sync = self._registry.create_sync(context, self.ring, self.groups, self._synchronized)
         self._sync_watchdog = SyncWatchdog(context, self.ring, self.sync)
-        self._make_sessions(own_uid)
         self._cluster_versions: ClusterVersions | None = None
-        if boot is not None:
-            self._make_cluster_versions()
+        self._make_sessions(own_uid)
         self._fill_cmap()
 
     def _make_transport(self, seal: "SealMaker | None", knet: "KnetMaker | None") -> None:
@@ -463,7 +461,9 @@ class Node:
         )
         if self.api.history is not None:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")
-            self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)
+            versions = self._cluster_versions = self._make_cluster_versions()
+            self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time, versions)
+            versions.on_committed = self.api.tokens.migrate
             self.api.tokens.clock_lag_s = self.beats.clock_lag_s
             self.api.tokens.clock = self.api.history.clock
             self.api.history.on_clock_watched = self.api.tokens.watch_clock
@@ -480,22 +480,19 @@ class Node:
             self.context, self.ring.core, self.files, self.voting, self._shutdown, self.reporter
         )
 
-    def _make_cluster_versions(self) -> None:
+    def _make_cluster_versions(self) -> ClusterVersions:
         entries = self.api.entries
         assert entries is not None
-        table = ClusterVersions(self.service_host("MAIN"), entries, self.versions, lambda: self.configuration)
+        table = ClusterVersions(self.service_host("MAIN"), entries, __version__, lambda: self.configuration)
         entries.on_revised = table.member_changed
-        self.versions.on_announced = table.member_changed
         self.ring.records.provide(capabilities.LAST_VERSIONS, lambda: table.entry(self.ring.core.membership.new_memb))
-        self._cluster_versions = table
+        return table
 
     def cluster_version(self) -> ClusterVersion | None:
         """Return the oldest release in the cluster, with the version of each program."""
         if self._cluster_versions is None:
             return None
-        # During synchronization, the groups are older than the records.
-        without_entry = () if self.context.synchronizing else self.presence.programs_without_entry()
-        return self._cluster_versions.report(without_entry)
+        return self._cluster_versions.report()
 
     def _trusts_ring(self) -> bool:
         """Return whether questions may reach programs that run as root.

@@ -8,18 +8,17 @@ Only the latest revoked tokens are kept. The horizon is the newest creation time
 from before the horizon that this node does not know counts as revoked.
 """
 
-import re
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from math import ceil
-from struct import Struct
-from typing import Final
+from typing import Final, Protocol
 
 from totemd.elapsed import DRIFT, SKEW_S, Ages, ClockSettings, must_store_age, storing_interval_s
 from totemd.errors import BadPacket, Code, MachineError, ServiceError, printable
 from totemd.ids import NodeId
-from totemd.limits import API_ROLES, API_TOKENS_MAX
+from totemd.limits import API_TOKENS_MAX
 from totemd.record import record, replace
+from totemd.releases import Release
 from totemd.services.base import Host, ServiceId
 from totemd.services.derived_credentials import (
     DerivedCredentials,
@@ -30,11 +29,27 @@ from totemd.services.derived_credentials import (
     ticket_revocation,
 )
 from totemd.services.grants import Grant, Grants
+from totemd.services.token_migrations import (
+    decode_any_table,
+    encode_format_1,
+    format_1_file_name,
+    is_reserved,
+    shortened,
+)
+from totemd.services.token_table import (
+    DATE_MAX,
+    SINCE,
+    StoredToken,
+    TokenTable,
+    encode_table,
+    state_file_content,
+    state_file_name,
+    table_in_state_file,
+)
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 TABLE_FUNCTION: Final = 0
-NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 
 SESSIONS_MAX: Final = 100
 REVOKED_KEPT: Final = 500
@@ -44,40 +59,7 @@ LONG_LIVED_S: Final = 30 * 86400
 EXPIRY_CHECK_S: Final = 5.0
 REPLICATION_TIMEOUT_S: Final = 8.0
 
-_DATE_MAX: Final = 2**36 - 1
-_ENTRY: Final = Struct("<32s64sQQB?")
-
-_HORIZON: Final = bytes(32)
-"""The digest of the entry that carries the horizon. Older daemons store and forward it as a revoked token."""
-
-_FACT_EXPIRES: Final = 1
-"""The expiry time of a revoked entry that carries a `Fact`. Older daemons drop it as long expired."""
-
-_WIRE_ROLES: Final = ("viewer", "operator", "admin")
-_ONCALL_MARK: Final = b"\0oncall\0"
-"""Replaces the end of an on-call token's digest. Releases up to 0.3.0 would drop a whole table with a fourth role.
-
-They store, forward and revoke the entry as an operator's, but no secret matches it there.
-"""
-
 Done = Callable[[ServiceError | None], None]
-
-
-@record
-class StoredToken:
-    """An API token, stored with the SHA-256 of its secret.
-
-    `created` and `expires` are Unix times. `expires` is 0 for a token that never expires.
-    """
-
-    digest: bytes
-    name: str
-    role: str
-    created: int
-    expires: int
-    revoked: bool = False
-    session: bool = False
-    """Whether this is the token of a web login, which exists only in the memory of one daemon."""
 
 
 @record
@@ -86,66 +68,14 @@ class _LoginTicket:
     deadline: float
 
 
-def sha256(data: bytes) -> bytes:
-    """Return the SHA-256 hash of `data`."""
-    # Imported here, so that a daemon without encryption or tokens does not load OpenSSL.
-    import hashlib
+class Releases(Protocol):
+    """What decides the table's format."""
 
-    return hashlib.sha256(data).digest()
+    def is_committed(self, release: Release) -> bool:
+        """Return whether this node can no longer go back to before `release`."""
 
-
-def _marked(digest: bytes) -> bytes:
-    return digest[: -len(_ONCALL_MARK)] + _ONCALL_MARK
-
-
-def _entry_of(fact: Fact) -> StoredToken:
-    return StoredToken(fact.digest, fact.name, API_ROLES[0], fact.serial, _FACT_EXPIRES, True)
-
-
-def released_role(role: str) -> str:
-    """Return the highest role of release 0.3.0 that `role` includes."""
-    return "operator" if role == "oncall" else role
-
-
-def encode_table(tokens: Iterable[StoredToken]) -> bytes:
-    """Serialize API tokens, for a multicast or for the state file."""
-    return b"".join(
-        _ENTRY.pack(
-            each.digest,
-            each.name.encode(),
-            each.created,
-            each.expires,
-            _WIRE_ROLES.index(released_role(each.role)),
-            each.revoked,
-        )
-        for each in tokens
-    )
-
-
-def decode_table(data: bytes) -> list[StoredToken]:
-    """Decode a list of API tokens. Raise BadPacket if it is malformed."""
-    if len(data) % _ENTRY.size:
-        raise BadPacket("token table damaged", f"{len(data)} bytes, expected a multiple of {_ENTRY.size}")
-    tokens = []
-    for digest, padded, created, expires, role, revoked in _ENTRY.iter_unpack(data):
-        name = padded.rstrip(b"\0").decode("ascii", "replace")
-        if not NAME.fullmatch(name) or role >= len(_WIRE_ROLES) or max(created, expires) > _DATE_MAX:
-            raise BadPacket("token table damaged", "an API token has an invalid name, role or time")
-        is_oncall = digest.endswith(_ONCALL_MARK)
-        tokens.append(
-            StoredToken(digest, name, "oncall" if is_oncall else _WIRE_ROLES[role], created, expires, revoked)
-        )
-    return tokens
-
-
-def state_file_name(nodeid: NodeId) -> str:
-    """Return the name of the file in the state directory that holds a node's list of API tokens."""
-    return f"api_tokens_{nodeid}"
-
-
-def state_file_content(cluster: bytes, table: bytes) -> bytes:
-    """Return the content of that file for an encoded list. The checksum binds it to the cluster."""
-    return sha256(cluster + table) + table
+    def all_daemons_have(self, release: Release) -> bool:
+        """Return whether no member runs an older totemd."""
 
 
 class ApiTokens:
@@ -154,7 +84,7 @@ class ApiTokens:
     `cluster` identifies this node's cluster. Tokens on disk that belong to another cluster are discarded.
     """
 
-    def __init__(self, host: Host, cluster: bytes, unix_time: Callable[[], float]) -> None:
+    def __init__(self, host: Host, cluster: bytes, unix_time: Callable[[], float], releases: Releases) -> None:
         self._host = host
         self._cluster = cluster
         self._unix_time = unix_time
@@ -162,7 +92,10 @@ class ApiTokens:
         """Returns by how much this node's clock is behind that of most members."""
         self.clock = ClockSettings()
         self.grants = Grants(host)
-        self._file = state_file_name(host.nodeid)
+        self._releases = releases
+        self._has_current_file = False
+        self._has_format_1_tokens = False
+        """Whether the state file of format 1 may hold any entry."""
         self._tokens: dict[bytes, StoredToken] = {}
         self._horizon = 0
         self.derived = DerivedCredentials()
@@ -175,10 +108,10 @@ class ApiTokens:
         self._deleted: deque[bytes] = deque(maxlen=API_TOKENS_MAX)
         """The digests of the expired tokens that this node has deleted. Members that started later still send them."""
         self._unsent = False
-        self._waiting: dict[Done, list[StoredToken]] = {}
+        self._waiting: dict[Done, set[StoredToken | Fact]] = {}
         """The unfinished requests to create or revoke API tokens on this node.
 
-        Maps each request's completion callback to the changed API tokens that the ring has yet to deliver.
+        Maps each request's completion callback to the changed tokens and facts that the ring has yet to deliver.
         """
         self._unsaved: set[Done] = set()
         """The completion callbacks of this node's API token changes that are not yet on disk."""
@@ -191,10 +124,14 @@ class ApiTokens:
         return [*self._tokens.values(), *self._sessions.values()]
 
     def table(self) -> bytes:
-        """Return the encoded list of the replicated tokens, with the horizon and the facts about derived ones."""
-        horizon = [StoredToken(_HORIZON, "older-revoked-tokens", API_ROLES[0], self._horizon, 0, True)]
-        facts = map(_entry_of, self.derived.facts())
-        return encode_table([*self._tokens.values(), *(horizon if self._horizon else ()), *facts])
+        """Return the replicated tokens, the facts and the horizon, encoded as this node stores them."""
+        return encode_table(self._table()) if self._is_migrated() else encode_format_1(self._table())
+
+    def _table(self) -> TokenTable:
+        return TokenTable(tuple(self._tokens.values()), tuple(self.derived.facts()), self._horizon)
+
+    def _is_migrated(self) -> bool:
+        return self._has_current_file or self._releases.is_committed(SINCE)
 
     def state(self, token: StoredToken) -> str:
         """Return "valid", "revoked" or "expired"."""
@@ -224,14 +161,14 @@ class ApiTokens:
 
     def granted_until(self, grant: Grant) -> int:
         """Return when a credential should expire, by what is known of the clock now; 0 if its parent is gone."""
-        limits = [_DATE_MAX]
+        limits = [DATE_MAX]
         if grant.ends:
             limits.append(grant.ends + max(grant.postdating_s, self.clock.correction_s(grant.setting)))
         if grant.parent:
             parent = self._tokens.get(grant.parent) or self._sessions.get(grant.parent)
             if parent is None:
                 return 0
-            limits.append(self.expiry(parent) or _DATE_MAX)
+            limits.append(self.expiry(parent) or DATE_MAX)
         return min(limits)
 
     def watch_clock(self) -> None:
@@ -270,7 +207,7 @@ class ApiTokens:
 
     def verify(self, digest: bytes) -> StoredToken:
         """Look up an API token by the hash of its secret. Raise ServiceError (SECURITY) unless the token is valid."""
-        token = self._tokens.get(digest) or self._tokens.get(_marked(digest)) or self._sessions.get(digest)
+        token = self._tokens.get(digest) or self._tokens.get(shortened(digest)) or self._sessions.get(digest)
         if token is None or self.state(token) != "valid":
             state = "unknown" if token is None else self.state(token)
             text = f"the API token is {state}: create one with totemctl token create"
@@ -327,10 +264,11 @@ class ApiTokens:
         `digest` is the hash of the token's secret. A `session` token is kept only in this node's memory. Unless
         `not_after` is 0, the token expires at that time at the latest. `parent` is the hash of its creator.
         """
-        if digest.endswith(_ONCALL_MARK):
+        if is_reserved(digest):
             raise ServiceError(Code.INVALID_PARAM, "the digest is not the SHA-256 hash of a secret")
-        if role == "oncall" and not session:
-            digest = _marked(digest)
+        if role == "oncall" and not session and not self._is_migrated():
+            # Release 0.6 reads this; it goes with the next release.
+            digest = shortened(digest)
         grant = self.grant(ttl_s, parent, 0 if session else self.postdating_s())
         now = (grant.ends - ttl_s if ttl_s else int(self._unix_time())) + grant.postdating_s
         expires = min(filter(None, (ttl_s and now + ttl_s, not_after)), default=0)
@@ -344,10 +282,9 @@ class ApiTokens:
                 self.grants.tokens[digest] = grant
             done(None)
             return
-        self._merge(())
-        if digest in (*self._tokens, _HORIZON) or any(
-            each.name == name and self.state(each) == "valid" for each in self.all()
-        ):
+        self._merge(TokenTable())
+        is_known = digest in self._tokens or shortened(digest) in self._tokens
+        if is_known or any(each.name == name and self.state(each) == "valid" for each in self.all()):
             raise ServiceError(Code.EXIST, f"an API token named {name} exists: choose another name, or revoke it first")
         if sum(not each.revoked for each in self._tokens.values()) >= API_TOKENS_MAX:
             raise ServiceError(
@@ -359,16 +296,16 @@ class ApiTokens:
         if expires == self.granted_until(grant):
             self.grants.tokens[digest] = grant
             self.grants.follow(self.clock)
-        self._change([token], done)
+        self._change([token], [], done)
 
     def revoke_ticket(self, ident: str, done: Done) -> None:
         """Record the revocation of a join ticket, or of "all", for issuers that are absent."""
-        self._change([self._ticket_revocation(ident)], done)
+        self._change([], [self._ticket_revocation(ident)], done)
 
-    def _ticket_revocation(self, ident: str) -> StoredToken:
+    def _ticket_revocation(self, ident: str) -> Fact:
         # The time keeps the number ahead of revocations that this node has missed.
         serial = max(self.derived.serial + 1, int(self._unix_time()))
-        return _entry_of(ticket_revocation(ident, serial))
+        return ticket_revocation(ident, serial)
 
     def note_login_ticket(self, login: str, ident: str, ttl_s: int) -> None:
         """Remember a ticket that another node has issued to a web login, so that it is revoked with the login."""
@@ -386,14 +323,14 @@ class ApiTokens:
         if not revoked:
             raise ServiceError(Code.NOT_EXIST, f"there is no API token named {name}: see totemctl token list")
         self._sessions = {digest: each for digest, each in self._sessions.items() if each.name != name}
-        entries = [token for token in revoked if not token.session]
+        facts = []
         if descendants:
-            entries += [_entry_of(descendants_revocation(token.digest)) for token in self.named(name)]
+            facts += [descendants_revocation(token.digest) for token in self.named(name)]
         for ident, ticket in list(self._login_tickets.items()):
             if ticket.login == name:
-                entries.append(self._ticket_revocation(ident))
+                facts.append(self._ticket_revocation(ident))
                 del self._login_tickets[ident]
-        self._change(entries, done)
+        self._change([token for token in revoked if not token.session], facts, done)
 
     def log_use(self, text: str) -> None:
         """Write the audit line `text` to the daemon's log. It describes a change made to, or with, an API token."""
@@ -423,7 +360,7 @@ class ApiTokens:
 
     # Replication
 
-    def _change(self, entries: list[StoredToken], done: Done) -> None:
+    def _change(self, tokens: list[StoredToken], facts: list[Fact], done: Done) -> None:
         def stored(error: str | None) -> None:
             self._unsaved.discard(done)
             if error is not None and self._waiting.pop(done, None) is not None:
@@ -434,8 +371,8 @@ class ApiTokens:
                 )
             self._finish_changes()
 
-        self._merge(entries)
-        self._waiting[done] = entries
+        self._merge(TokenTable(tuple(tokens), tuple(facts)))
+        self._waiting[done] = {*tokens, *facts}
         self._unsaved.add(done)
         self._host.set_timer("replication", REPLICATION_TIMEOUT_S, self._time_out)
         self._save(stored)
@@ -456,8 +393,8 @@ class ApiTokens:
                 text = "the API token change is in effect on this node, but has not reached the other nodes yet"
             done(ServiceError(Code.TIMEOUT, f"{text}: see totemctl why"))
 
-    def _merge(self, entries: Iterable[StoredToken]) -> bool:
-        """Merge `entries` into this node's list of API tokens, and return whether the list changed.
+    def _merge(self, table: TokenTable) -> bool:
+        """Merge `table` into this node's list of API tokens, and return whether the list changed.
 
         Also drop the tokens that expired long ago.
         """
@@ -465,11 +402,10 @@ class ApiTokens:
         facts = self.derived.facts()
         # Partitions may each have created tokens up to the limit.
         room = 2 * API_TOKENS_MAX + REVOKED_KEPT - len(merged)
-        for entry in self._take_facts(entries):
+        self._learn(table)
+        for entry in table.tokens:
             known = merged.get(entry.digest)
-            if entry.digest == _HORIZON:
-                self._horizon = max(self._horizon, entry.created)
-            elif known is not None:
+            if known is not None:
                 if entry.revoked and not known.revoked:
                     # The list keeps revoked tokens in the order of their revocation.
                     merged[entry.digest] = replace(merged.pop(entry.digest), revoked=True)
@@ -488,22 +424,17 @@ class ApiTokens:
         self.on_merged()
         return self._tokens != before or self._horizon != horizon or self.derived.facts() != facts
 
-    def _take_facts(self, entries: Iterable[StoredToken]) -> list[StoredToken]:
-        """Learn the facts among `entries`, and return the other entries."""
-        others = []
-        for entry in entries:
-            if entry.revoked and entry.expires == _FACT_EXPIRES and entry.digest not in self._tokens:
-                self.derived.learn(Fact(entry.digest, entry.name, entry.created))
-            else:
-                others.append(entry)
-        return others
+    def _learn(self, table: TokenTable) -> None:
+        """Take over a table's horizon and facts."""
+        self._horizon = max(self._horizon, table.horizon)
+        for fact in table.facts:
+            self.derived.learn(fact)
 
     def _revoke_descendants(self) -> None:
         unrevoked = [token.digest for token in self._tokens.values() if not token.revoked]
         for digest in self.derived.revoked_descendants(unrevoked):
             token = self._tokens.pop(digest)
             self._tokens[digest] = replace(token, revoked=True)
-            # Older daemons do not know a token's creator.
             self._unsent = True
             self._host.log("notice", f"API token {token.name} is revoked with the token that created it")
         self.derived.keep_only(self._tokens)
@@ -552,7 +483,7 @@ class ApiTokens:
             self._host.set_timer("lifetimes", max(EXPIRY_CHECK_S, min(waits_s)), self._check_lifetimes)
 
     def _check_lifetimes(self) -> None:
-        if self._merge(()):
+        if self._merge(TokenTable()):
             self._save(self._log_failure)
             self.retry_pending()
 
@@ -582,6 +513,8 @@ class ApiTokens:
 
     def membership_changed(self, change: RingMembership) -> None:
         """Schedule a multicast of this node's API tokens, so that all members of a new ring learn them."""
+        # A crash may have interrupted the migration.
+        self.migrate()
         self._unsent |= change.kind is MembershipKind.REGULAR and bool(
             self._tokens or self._horizon or self.derived.serial
         )
@@ -589,7 +522,8 @@ class ApiTokens:
     def retry_pending(self) -> None:
         """Multicast this node's list of API tokens, if it is waiting to be sent and the ring has synchronized."""
         if self._unsent and not self._host.sync_in_progress:
-            body = self.table()
+            encode = encode_table if self._releases.all_daemons_have(SINCE) else encode_format_1
+            body = encode(self._table())
             header = encode_service_header(ServiceId.API_TOKENS, TABLE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
             self._unsent = not self._host.multicast(header + body, safe=True)
 
@@ -600,7 +534,7 @@ class ApiTokens:
                 "tokens function unknown",
                 f"node {sender} sent unknown message type {function} to the API token service",
             )
-        table = decode_table(message[SERVICE_HEADER_SIZE:])
+        table = decode_any_table(message[SERVICE_HEADER_SIZE:])
         changed = self._merge(table)
         # A revocation is kept until it has been sent.
         if not self._unsent:
@@ -608,28 +542,50 @@ class ApiTokens:
         if changed:
             self._save(self._log_failure)
             self.retry_pending()
-        for done, entries in self._waiting.items():
-            self._waiting[done] = [each for each in entries if each not in table]
+        for entries in self._waiting.values():
+            entries.difference_update(table.tokens, table.facts)
         self._finish_changes()
 
     # The state file
 
+    def migrate(self) -> None:
+        """Store the table in the current format, if the committed cluster version allows that."""
+        if self._has_format_1_tokens and self._is_migrated():
+            self._save(self._log_failure)
+
     def _save(self, stored: Callable[[str | None], None]) -> None:
-        self._host.persist(self._file, state_file_content(self._cluster, self.table()), stored)
+        def stored_in_current_format(error: str | None) -> None:
+            if error is None and self._has_format_1_tokens:
+                # A daemon that went back would accept the tokens there, even after their revocation.
+                self._has_format_1_tokens = False
+                self._host.persist(old_file, state_file_content(self._cluster, b""), self._log_failure)
+            stored(error)
+
+        old_file = format_1_file_name(self._host.nodeid)
+        content = state_file_content(self._cluster, self.table())
+        if self._is_migrated():
+            self._host.persist(state_file_name(self._host.nodeid), content, stored_in_current_format)
+        else:
+            self._has_format_1_tokens = True
+            self._host.persist(old_file, content, stored)
 
     def _log_failure(self, error: str | None) -> None:
         if error is not None:
             self._host.log("err", f"cannot save the API tokens: {error}")
 
     def _load(self) -> None:
+        current = self._read(state_file_name(self._host.nodeid))
+        old = self._read(format_1_file_name(self._host.nodeid)) or TokenTable()
+        self._has_current_file = current is not None
+        self._has_format_1_tokens = old != TokenTable()
+        table = current or old
+        self._tokens = {token.digest: token for token in table.tokens}
+        self._learn(table)
+
+    def _read(self, file: str) -> TokenTable | None:
         try:
-            if (data := self._host.load(self._file)) is not None:
-                if data != state_file_content(self._cluster, data[32:]):
-                    raise BadPacket(
-                        "token table damaged", "the API token file is damaged or belongs to another cluster"
-                    )
-                self._tokens = {each.digest: each for each in self._take_facts(decode_table(data[32:]))}
-                if horizon := self._tokens.pop(_HORIZON, None):
-                    self._horizon = horizon.created
+            if (content := self._host.load(file)) is not None:
+                return decode_any_table(table_in_state_file(self._cluster, content))
         except (BadPacket, MachineError) as error:
-            self._host.log("warning", f"ignoring the saved API tokens in {self._file}: {error}")
+            self._host.log("warning", f"ignoring the saved API tokens in {file}: {error}")
+        return None

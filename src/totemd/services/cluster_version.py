@@ -2,22 +2,26 @@
 
 The members' versions are in their records. So is what each member remembers of the absent nodes, and therefore all
 members come to the same result without a message of their own.
+
+Each daemon *commits* the version by itself, once it has seen it in a ring with a majority of the nodes. Only then does
+its node store data in that release's formats, and it cannot go back from then on.
 """
 
+import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Final
 
 from totemd.config.model import Configuration
-from totemd.errors import BadPacket, ServiceError
-from totemd.files.core import SLICES, VERSION_ENTRY
+from totemd.errors import BadPacket, MachineError, ServiceError
+from totemd.files.core import VERSION_ENTRY
 from totemd.ids import NodeId
-from totemd.ownership.runners import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
-from totemd.releases import UNKNOWN, WITNESS_ID, ClusterVersion, Part, ProgramVersion, release_of
+from totemd.ownership.runners import RUNNER_VERSION_ENTRY
+from totemd.releases import UNKNOWN, WITNESS_ID, ClusterVersion, Part, ProgramVersion, Release, release_of
 from totemd.services.base import Host
 from totemd.services.client_entries import ClientEntries
-from totemd.services.versions import Versions, version_text
-from totemd.totem.capabilities import LAST_VERSIONS, TOTEMD
+from totemd.totem.capabilities import LAST_VERSIONS, VERSION
 from totemd.wire.last_versions import LastSeen, decode_table, encode_table
 from totemd.wire.witness import Reply
 
@@ -25,36 +29,43 @@ ROWS_MAX: Final = 40
 """Maximum number of absent nodes in a member's record. Those with the oldest releases come first."""
 STORE_AFTER_S: Final = 1.0
 """The table is written this long after a change, so that the writes which quorum waits for go first."""
+COMMIT_AFTER_S: Final = 1.0
+"""A version is committed if two looks, this far apart, find it in one ring. A daemon's first ring is a passing one."""
+COMMIT_RETRY_S: Final = 60.0
 
 WITNESS_ENTRY: Final = "totemd.witness"
 """The witness's version, in the record of each member that reaches it."""
 
-_BEFORE_RECORDS: Final = "0.3 or older"
-_BEFORE_WITNESS_VERSIONS: Final = "0.4 or older"
+COMMITTED_FILE: Final = "cluster_version"
+"""The state file with the committed version, as a line of text. The installers read it too."""
+
+_ENTRIES: Final = {Part.DAEMON: VERSION, Part.STORE: VERSION_ENTRY, Part.RUNNER: RUNNER_VERSION_ENTRY}
+_TEXT: Final = re.compile(rb"[!-~]{1,64}")
 
 
-class _Entries(NamedTuple):
-    """The names of a program's entries in its node's record."""
-
-    version: str
-    of_0_4: str
-    """Release 0.4 sets only this one."""
-
-
-_ENTRIES: Final = {
-    Part.STORE: _Entries(VERSION_ENTRY, SLICES),
-    Part.RUNNER: _Entries(RUNNER_VERSION_ENTRY, RUNNER_ENTRY),
-}
+def version_text(entry: bytes) -> str | None:
+    """Return the version in an entry of a member's record; None if it is empty, too long or not printable."""
+    return entry.decode() if _TEXT.fullmatch(entry) else None
 
 
 def shown_version(entries: Mapping[str, bytes], part: Part) -> str | None:
-    """Return the version that a member's record shows for its store or runner, if any."""
-    names = _ENTRIES[part]
-    if version := version_text(entries.get(names.version, b"")):
-        return version
-    if names.of_0_4 in entries:
-        return "0.4"
-    return None
+    """Return the version that a member's record shows for one of its programs, if any."""
+    return version_text(entries.get(_ENTRIES[part], b""))
+
+
+def load_committed(load: Callable[[str], bytes | None]) -> Release:
+    """Return the version that this node has committed. A damaged file counts as none, and is written again."""
+    return release_of((load(COMMITTED_FILE) or b"").decode("ascii", "replace"))
+
+
+def check_not_gone_back(load: Callable[[str], bytes | None], version: str) -> None:
+    """Raise MachineError if the state may have formats that `version` does not know."""
+    committed = load_committed(load)
+    if committed > release_of(version):
+        raise MachineError(
+            f"this node's cluster has reached version {committed}, so totemd {version} cannot read its data: "
+            f"install {committed} or later again"
+        )
 
 
 def _supersedes(seen: LastSeen, other: LastSeen) -> bool:
@@ -65,19 +76,23 @@ def _supersedes(seen: LastSeen, other: LastSeen) -> bool:
 
 
 class ClusterVersions:
-    """Keeps the table of the releases that the nodes and the witness were last seen with."""
+    """Keeps the table of the releases that the nodes and the witness were last seen with, and commits the version."""
 
     def __init__(
-        self, host: Host, entries: ClientEntries, daemons: Versions, configuration: Callable[[], Configuration]
+        self, host: Host, entries: ClientEntries, version: str, configuration: Callable[[], Configuration]
     ) -> None:
         self._host = host
         self._entries = entries
         self._records = entries.records
-        self._daemons = daemons
+        self._version = version
         self._configuration = configuration
         self._file = f"versions_{host.nodeid}"
         self._ring_seq = 0
         self._is_store_due = False
+        self._candidate: tuple[int, Release] | None = None
+        """The ring and the version that the last look has found fit to be committed."""
+        self._committed = load_committed(host.load)
+        self.on_committed: Callable[[], None] = lambda: None
         self._table: dict[NodeId, LastSeen] = {}
         # Without the file, this node only has nothing to add to the other members' memory.
         with suppress(BadPacket):
@@ -105,20 +120,18 @@ class ClusterVersions:
         for nodeid in self._records.members:
             self._note_member(nodeid)
         self._note_witness()
+        self._commit_if_steady()
 
     def member_changed(self, nodeid: NodeId) -> None:
-        """Handle a change of a member's record, or the announcement of its version."""
+        """Handle a change of a member's record."""
         if nodeid in self._records.members:
             self._note_member(nodeid)
             self._note_witness()
 
     def witness_answered(self, reply: Reply) -> None:
-        """Tell the members the version in the witness's reply, which is empty before release 0.5."""
-        if reply.record is None:
-            # A witness tells its version only to the nodes that it knows.
-            self._publish(None)
-        else:
-            self._publish(reply.version if version_text(reply.version) else b"")
+        """Tell the members the version in the witness's reply. It tells that only to the nodes that it knows."""
+        is_told = reply.record is not None and version_text(reply.version) is not None
+        self._publish(reply.version if is_told else None)
 
     def witness_failed(self) -> None:
         """Stop vouching for the witness's version, which may change while this node cannot see it."""
@@ -132,22 +145,33 @@ class ClusterVersions:
 
     # The result
 
-    def report(self, without_entry: Collection[tuple[NodeId, Part]]) -> ClusterVersion:
-        """Return the cluster version. `without_entry` are the connected programs that no record shows."""
+    def report(self) -> ClusterVersion:
+        """Return the cluster version."""
+        return ClusterVersion.of(self._all_programs(), self._committed)
+
+    def is_committed(self, release: Release) -> bool:
+        """Return whether this node can no longer go back to before `release`."""
+        return self._committed >= release
+
+    def all_daemons_have(self, release: Release) -> bool:
+        """Return whether no member runs an older totemd."""
+        versions = [version_text(entry) or "" for entry in self._records.values(VERSION).values()]
+        return all(release_of(version) >= release for version in versions)
+
+    def _all_programs(self) -> list[ProgramVersion]:
         programs: list[ProgramVersion] = []
         for nodeid in sorted({self._host.nodeid, *self._records.members, *self._listed()}):
-            programs += self._programs(nodeid, without_entry)
-        return ClusterVersion.of(programs)
+            programs += self._programs(nodeid)
+        return programs
 
-    def _programs(self, nodeid: NodeId, without_entry: Collection[tuple[NodeId, Part]]) -> Iterator[ProgramVersion]:
+    def _programs(self, nodeid: NodeId) -> Iterator[ProgramVersion]:
         node = self._configuration().node(nodeid)
         name = (node.name or "") if node else ""
         running = self._running(nodeid)
         seen = self._table.get(nodeid)
         if running:
-            for part in Part:
-                if part in running or (nodeid, part) in without_entry:
-                    yield ProgramVersion(nodeid, name, part, running.get(part, _BEFORE_RECORDS), is_present=True)
+            for part, version in running.items():
+                yield ProgramVersion(nodeid, name, part, version, is_present=True)
         elif seen is None:
             part = Part.WITNESS if nodeid == WITNESS_ID else Part.DAEMON
             yield ProgramVersion(nodeid, name, part, "", is_present=False)
@@ -166,10 +190,9 @@ class ClusterVersions:
         if nodeid == WITNESS_ID:
             return self._running_witness()
         running = {}
-        if daemon := self._daemons.of(nodeid):
-            running[Part.DAEMON] = daemon
-        elif self._records.has(nodeid, TOTEMD):
-            running[Part.DAEMON] = _BEFORE_RECORDS
+        if nodeid == self._host.nodeid:
+            # Before the first ring, there is no record.
+            running[Part.DAEMON] = self._version
         if member := self._records.members.get(nodeid):
             for part in _ENTRIES:
                 if version := shown_version(member.entries, part):
@@ -178,10 +201,42 @@ class ClusterVersions:
 
     def _running_witness(self) -> dict[Part, str]:
         entries = self._records.values(WITNESS_ENTRY).values()
-        versions = [version_text(entry) or _BEFORE_WITNESS_VERSIONS for entry in entries]
+        versions = [version for version in map(version_text, entries) if version]
         if not versions:
             return {}
         return {Part.WITNESS: min(versions, key=release_of)}
+
+    # Committing
+
+    def _commit_if_steady(self) -> None:
+        """Look for a version to commit, and do so again and again until that of this daemon is committed."""
+        if self._committed >= release_of(self._version):
+            return
+        self._host.set_timer("commit version", COMMIT_AFTER_S, self._commit_if_steady)
+        release = self.report().release
+        earlier, self._candidate = self._candidate, None
+        if release > self._committed and self._speaks_for_cluster():
+            self._candidate = (self._ring_seq, release)
+            if self._candidate == earlier:
+                self._host.set_timer("commit version", COMMIT_RETRY_S, self._commit_if_steady)
+                self._host.persist(COMMITTED_FILE, f"{release}\n".encode(), partial(self._commit_stored, release))
+
+    def _speaks_for_cluster(self) -> bool:
+        """Return whether this ring is a majority. A new node alone knows nothing of the others, whatever its votes."""
+        listed = {node.nodeid for node in self._configuration().nodes}
+        if not listed:
+            return self._host.has_quorum
+        return 2 * len(listed & self._records.members.keys()) > len(listed)
+
+    def _commit_stored(self, release: Release, error: str | None) -> None:
+        if error is not None:
+            self._host.log("warning", f"cannot commit the cluster version {release}: {error}")
+            return
+        self._committed = max(self._committed, release)
+        self._host.log("info", f"the cluster version is {release}: this node cannot go back to an older release")
+        self._host.cancel_timer("commit version")
+        self.on_committed()
+        self._commit_if_steady()
 
     # The table
 
@@ -193,7 +248,7 @@ class ClusterVersions:
     def _note_member(self, nodeid: NodeId) -> None:
         if running := self._running(nodeid):
             self._note_oldest(nodeid, running)
-        elif self._records.lacks(nodeid, TOTEMD):
+        else:
             self._note(nodeid, LastSeen(self._ring_seq, UNKNOWN, None))
 
     def _note_witness(self) -> None:

@@ -11,41 +11,57 @@ ALL_TICKETS: Final = "all"
 TICKET_ID: Final = re.compile("[0-9a-f]{8}")
 TICKET_REVOCATIONS_MAX: Final = 256
 
-_HALF: Final = 16
-_CREATED_BY: Final = "created-by"
-_WITH_DESCENDANTS: Final = "with-descendants"
-_SEEN_FOR: Final = "seen-for"
-_EXPIRES_AT: Final = "expires-at"
-_TICKET: Final = "ticket-"
+HALF: Final = 16
+"""A fact names a token by this many first bytes of its hash."""
+
+CREATED_BY: Final = "created-by"
+WITH_DESCENDANTS: Final = "with-descendants"
+SEEN_FOR: Final = "seen-for"
+EXPIRES_AT: Final = "expires-at"
+TICKET_REVOKED: Final = "ticket-revoked"
 
 
 class Fact(NamedTuple):
-    """The fields of the table entry that carries one fact."""
+    """One fact about the token or ticket `subject`. The functions below say which fields each kind has."""
 
-    digest: bytes
-    name: str
-    serial: int = 0
+    kind: str
+    subject: bytes
+    revision: int = 0
+    value: int = 0
+    creator: bytes = b""
+
+    @property
+    def is_well_formed(self) -> bool:
+        """Whether a fact from outside names its subjects as its kind requires."""
+        if self.kind == TICKET_REVOKED:
+            ident = self.subject.decode("ascii", "replace")
+            return ident == ALL_TICKETS or bool(TICKET_ID.fullmatch(ident))
+        return len(self.subject) == HALF and len(self.creator) == (HALF if self.kind == CREATED_BY else 0)
 
 
 def creation(child: bytes, creator: bytes) -> Fact:
     """Return the fact that one token has created another. Both are given by their hashes."""
-    return Fact(child[:_HALF] + creator[:_HALF], _CREATED_BY)
+    return Fact(CREATED_BY, child[:HALF], creator=creator[:HALF])
 
 
 def descendants_revocation(ancestor: bytes) -> Fact:
     """Return the fact that a token's descendants are revoked, including those that only absent nodes know."""
-    return Fact(ancestor[:_HALF] + bytes(_HALF), _WITH_DESCENDANTS)
+    return Fact(WITH_DESCENDANTS, ancestor[:HALF])
 
 
 def seen_age(token: bytes, age_s: int) -> Fact:
     """Return the fact that a token has at least this age, whatever its date."""
-    return Fact(token[:_HALF] + b"\xff" * _HALF, _SEEN_FOR, age_s)
+    return Fact(SEEN_FOR, token[:HALF], value=age_s)
+
+
+def corrected_expiry(token: bytes, expires: int, *, revision: int) -> Fact:
+    """Return the fact that a token expires at another time than its own entry says. The highest revision counts."""
+    return Fact(EXPIRES_AT, token[:HALF], revision, expires)
 
 
 def ticket_revocation(ident: str, serial: int) -> Fact:
     """Return the fact that the ticket `ident`, or ALL_TICKETS, is revoked if it was issued before `serial`."""
-    name = _TICKET + ident
-    return Fact(name.encode().ljust(2 * _HALF, b"\0"), name, serial)
+    return Fact(TICKET_REVOKED, ident.encode(), value=serial)
 
 
 class DerivedCredentials:
@@ -59,7 +75,7 @@ class DerivedCredentials:
         self._seen_s: dict[bytes, int] = {}
         """The ages of the tokens whose dates are ahead, by the first half of the hash."""
         self._expiries: dict[bytes, Fact] = {}
-        """The corrected expiry times, by the first half of the hash. The second half numbers the corrections."""
+        """The corrected expiry times, by the first half of the hash."""
         self._revoked_tickets: dict[str, int] = {}
         """The serial number of each revocation, by the ticket's id."""
 
@@ -74,32 +90,30 @@ class DerivedCredentials:
 
     def learn(self, fact: Fact) -> None:
         """Add a fact. One of an unknown kind is ignored."""
-        if fact.name == _CREATED_BY:
-            self._creators.setdefault(fact.digest[:_HALF], fact.digest[_HALF:])
-        elif fact.name == _WITH_DESCENDANTS:
-            self._revoked_ancestors.add(fact.digest[:_HALF])
-        elif fact.name == _SEEN_FOR:
-            self._seen_s[fact.digest[:_HALF]] = max(fact.serial, self.seen_s(fact.digest))
-        elif fact.name == _EXPIRES_AT:
-            token = fact.digest[:_HALF]
-            self._expiries[token] = max(fact, self._expiries.get(token, fact))
-        elif fact.name.startswith(_TICKET):
-            self._revoke_ticket(fact.name.removeprefix(_TICKET), fact.serial)
+        if fact.kind == CREATED_BY:
+            self._creators.setdefault(fact.subject, fact.creator)
+        elif fact.kind == WITH_DESCENDANTS:
+            self._revoked_ancestors.add(fact.subject)
+        elif fact.kind == SEEN_FOR:
+            self._seen_s[fact.subject] = max(fact.value, self.seen_s(fact.subject))
+        elif fact.kind == EXPIRES_AT:
+            self._expiries[fact.subject] = max(fact, self._expiries.get(fact.subject, fact))
+        elif fact.kind == TICKET_REVOKED:
+            self._revoke_ticket(fact.subject.decode(), fact.value)
 
     def seen_s(self, token: bytes) -> int:
         """Return the stored age of the token with this hash, or 0."""
-        return self._seen_s.get(token[:_HALF], 0)
+        return self._seen_s.get(token[:HALF], 0)
 
     def corrected_expiry(self, token: bytes) -> int:
         """Return the corrected expiry time of the token with this hash, or 0."""
-        fact = self._expiries.get(token[:_HALF])
-        return fact.serial if fact else 0
+        fact = self._expiries.get(token[:HALF])
+        return fact.value if fact else 0
 
     def correct_expiry(self, token: bytes, expires: int) -> None:
         """Replace that time. Only the token's issuer may."""
-        former = self._expiries.get(token[:_HALF])
-        number = int.from_bytes(former.digest[-4:]) + 1 if former else 1
-        self.learn(Fact(token[:_HALF] + number.to_bytes(_HALF), _EXPIRES_AT, expires))
+        former = self._expiries.get(token[:HALF])
+        self.learn(corrected_expiry(token, expires, revision=former.revision + 1 if former else 1))
 
     def _revoke_ticket(self, ident: str, serial: int) -> None:
         revoked = self._revoked_tickets
@@ -124,13 +138,13 @@ class DerivedCredentials:
         children: dict[bytes, list[bytes]] = {}
         for child, creator in self._creators.items():
             children.setdefault(creator, []).append(child)
-        pending = [digest[:_HALF] for digest in ancestors]
+        pending = [digest[:HALF] for digest in ancestors]
         reached: set[bytes] = set()
         while pending:
             generation = children.pop(pending.pop(), [])
             reached.update(generation)
             pending += generation
-        return [digest for digest in candidates if digest[:_HALF] in reached]
+        return [digest for digest in candidates if digest[:HALF] in reached]
 
     def revoked_descendants(self, candidates: Iterable[bytes]) -> list[bytes]:
         """Return the `candidates` that are revoked with one of their ancestors."""
@@ -138,7 +152,7 @@ class DerivedCredentials:
 
     def keep_only(self, tokens: Iterable[bytes]) -> None:
         """Forget all other tokens. Their children pass to their creators, so that no line of descent is cut."""
-        kept = {digest[:_HALF] for digest in tokens}
+        kept = {digest[:HALF] for digest in tokens}
         self._revoked_ancestors &= kept
         self._seen_s = {token: age_s for token, age_s in self._seen_s.items() if token in kept}
         self._expiries = {token: fact for token, fact in self._expiries.items() if token in kept}

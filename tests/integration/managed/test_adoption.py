@@ -204,8 +204,8 @@ def test_adoption_can_be_undone(lab: LoopbackCluster) -> None:
         host.adopt()
     wait_for(lab.describe(), lambda: all(is_whole(host) for host in nodes), 20)
     assert [host.config.read_bytes() for host in nodes] == files
-    # The table of versions is there only if the daemon has run for a second.
-    assert [{path.name for path in host.state.iterdir() if not path.match("versions_*")} for host in nodes] == [
+    # The files of versions are there only if the daemon has run for a second.
+    assert [{path.name for path in host.state.iterdir() if not path.match("*version*")} for host in nodes] == [
         {f"ringid_{number}", f"history_{number}", f"history_{number}_others", "lease_bound", "seniority"}
         for number in (1, 2, 3)
     ]

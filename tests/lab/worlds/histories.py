@@ -138,3 +138,17 @@ class Histories:
     def known(self, nodeid):
         """Return all logs that the node holds, in their on-disk format."""
         return {node: log.to_bytes() for node, log in self.nodes[nodeid].logs.items() if log.last}
+
+
+class Releases:
+    """Stands for the cluster version: whether this release is committed, and whether all daemons have it."""
+
+    def __init__(self, committed, daemons):
+        self.committed = committed
+        self.daemons = daemons
+
+    def is_committed(self, release):
+        return self.committed
+
+    def all_daemons_have(self, release):
+        return self.daemons

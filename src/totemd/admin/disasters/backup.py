@@ -31,7 +31,7 @@ from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, OWNERS, is_ru
 from totemd.host.state import read_file
 from totemd.host.web.settings import KEY
 from totemd.record import record, replace
-from totemd.services.api_tokens import decode_table
+from totemd.services.token_migrations import decode_any_table
 
 ATTEMPTS_MAX: Final = 5
 """How often the snapshot is taken again because the configuration or the API tokens changed meanwhile."""
@@ -141,7 +141,7 @@ class Snapshot:
 
         manifest = self.manifest
         write_backup(out, manifest, saved())
-        tokens = sum(not token.revoked for token in decode_table(bytes.fromhex(manifest.api_tokens)))
+        tokens = sum(not token.revoked for token in decode_any_table(bytes.fromhex(manifest.api_tokens)).tokens)
         has_key = value_of(parse(manifest.configuration, "corosync.conf"), "totem", "key") is not None
         return Saved(manifest, count, size, services, private, tokens, has_key, has_devices)
 

@@ -33,7 +33,7 @@ from totemd.files.core.tree import Limits
 from totemd.host.paths import path_is_file
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.services.api_tokens import decode_table
+from totemd.services.token_migrations import decode_any_table
 from totemd.wire.epochs import REQUESTED_MAX
 
 FORMAT: Final = 1
@@ -90,7 +90,7 @@ class Manifest:
             if not 0 < getattr(self.limits, name) <= getattr(LIMITS_MAX, name):
                 raise InvalidDocument(f"invalid limit {name}")
         try:
-            decode_table(bytes.fromhex(self.api_tokens))
+            decode_any_table(bytes.fromhex(self.api_tokens))
         except (ValueError, BadPacket):
             raise InvalidDocument("invalid API tokens") from None
 

@@ -57,7 +57,8 @@ from totemd.managed.identity import Identity, new_identity
 from totemd.managed.reserved_ids import is_node_name
 from totemd.managed.text import first_managed_version
 from totemd.record import record
-from totemd.services.api_tokens import state_file_content, state_file_name
+from totemd.services.token_migrations import decode_any_table
+from totemd.services.token_table import TokenTable, encode_table, state_file_content, state_file_name
 from totemd.wire.epochs import REQUESTED_MAX, beyond_lost
 
 MARKER: Final = "restoring"
@@ -197,9 +198,9 @@ class Restore:
         write_file(self._marker, self._mark(plan.identity), SECRET)
         if problem := replica_setup.begin(files.config, node_state=files.state_dir):
             raise CommandError(problem)
-        table = bytes.fromhex(self._backup.manifest.api_tokens) if with_tokens else b""
+        table = decode_any_table(bytes.fromhex(self._backup.manifest.api_tokens)) if with_tokens else TokenTable()
         tokens = files.state_dir / state_file_name(plan.node.nodeid)
-        write_file(tokens, state_file_content(plan.cluster_id, table), SECRET)
+        write_file(tokens, state_file_content(plan.cluster_id, encode_table(table)), SECRET)
         files.write_new_cluster(plan.configuration, plan.identity)
 
     def start(self) -> bool:

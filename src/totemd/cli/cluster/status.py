@@ -125,7 +125,9 @@ def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
         yield "" if number else "Versions", f"{words}: {abbreviated(labels) if len(by_version) > 1 else 'all members'}"
     if cluster := status.cluster_version:
         text = f"cluster version {cluster.version}"
-        if behind := cluster.older_than(cluster.newest):
+        if gone_back := cluster.older_than(cluster.release):
+            text += f", too new for {program_list(gone_back)}"
+        elif behind := cluster.older_than(cluster.newest):
             text += f", held back by {program_list(behind)}"
         yield "", printable(text)
 

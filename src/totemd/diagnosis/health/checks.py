@@ -143,6 +143,8 @@ def versions(state: Measured) -> Finding:
     if cluster and (too_old := cluster.too_old()):
         nodes = tuple(program.nodeid for program in too_old)
         return found("versions.skipped", nodes, programs=printable(program_list(too_old)), previous=str(PREVIOUS))
+    if cluster and (gone_back := cluster.older_than(cluster.release)):
+        return found("versions.gone_back", version=cluster.version, programs=printable(program_list(gone_back)))
     members = state.status.members
     running = sorted({member.version for member in members if member.version})
     if not running:

@@ -158,6 +158,11 @@ RULES: Final = {
         "start the witness with this version of totemd, or remove it if it is gone for good",
         follows=("witness",),
     ),
+    "versions.gone_back": Rule(
+        "the cluster version has risen to {version}, so the cluster cannot go back to {programs}",
+        "upgrade totemd there to {version} again, and restart all of its programs",
+        manual="upgrade.md#going-back",
+    ),
     "versions.skipped": Rule(
         "an upgrade has skipped a release: shared files and services work only beside {previous} or later, "
         "not beside {programs}",

@@ -10,9 +10,10 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
 from totemd.services.api_roles import RIGHTS, request_denial, role_denial
-from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, released_role, sha256
+from totemd.services.api_tokens import ApiTokens
 from totemd.services.derived_credentials import ALL_TICKETS, TICKET_ID
 from totemd.services.history.event import EventKind
+from totemd.services.token_table import NAME, StoredToken, sha256
 
 _LOGIN: Final = -1
 """The key in `Client.subscriptions` of the object that disconnects a client when its API token is revoked.
@@ -114,8 +115,8 @@ def _authenticate(services: Services, client: Client, ident: int, given: Argumen
     token = tokens.verify(sha256(given["secret"].encode()))
     client.token_digest, client.token_name = token.digest, token.name
     client.subscriptions[_LOGIN] = _Login(tokens, client)
-    # Programs written for release 0.3.0 fail on a role that they do not know.
-    return _describe(tokens, token) | {"role": released_role(token.role), "full_role": token.role}
+    # Release 0.6 reads this; it goes with the next release.
+    return _describe(tokens, token) | {"full_role": token.role}
 
 
 def _reply_later(client: Client, ident: int) -> Callable[[ServiceError | None], None]:

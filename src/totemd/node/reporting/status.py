@@ -205,7 +205,7 @@ def _cluster_version(cluster: ClusterVersion | None) -> dict[str, object] | None
         }
         for program in cluster.programs
     ]
-    return {"version": cluster.version, "programs": programs}
+    return {"version": cluster.version, "programs": programs, "committed": cluster.committed}
 
 
 def _vitals(node: StatusSources) -> dict[str, object]:
