@@ -14,7 +14,7 @@ from totemd.admin.files import versions
 from totemd.admin.files.versions import diff_file, list_file_versions, restore_file
 from totemd.admin.session import Session
 from totemd.cli.ctl import main
-from totemd.client import open_files
+from totemd.client._files import Files, connector
 from totemd.client.errors import Refused
 from totemd.ha import definitions
 
@@ -39,7 +39,7 @@ def test_each_version_names_who_made_it_also_after_a_restart(lonely, session):
     files = session.store
     first = files.put("/a", b"1", mode=0o666)
     files.change([{"do": "put", "path": "/a", "data": b"2"}], caller=("alice", "staff"))
-    with open_files(lonely.socket, name="mount") as mount:
+    with Files(connector(lonely.socket, "mount", role="mount"), 30.0) as mount:
         mount.put("/a", b"3")
     files.change([{"do": "put", "path": "/a", "data": b"4"}], caller=("x" * 64, *["staff"] * 999))
     lonely.stop()

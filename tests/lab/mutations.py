@@ -1151,7 +1151,7 @@ MUTATIONS = (
     ),
     _parted_files(
         "the oldest replica wins",
-        totemd.files.core.round._decide_among,
+        totemd.files.core.round.decide,
         "newest = max(",
         "newest = min(",
         ("what was answered stays",),

@@ -17,14 +17,8 @@ from totemd.diagnosis.health.model import StoreStatus
 from totemd.files.core.rights import Caller
 from totemd.files.reserved import QUOTAS
 from totemd.files.store import server
-from totemd.releases import CURRENT, PREVIOUS, ClusterVersion, Part, ProgramVersion
 
 pytestmark = pytest.mark.realtime
-
-
-def pretend_version(monkeypatch, release):
-    version = ClusterVersion.of([ProgramVersion(1, "hake", Part.STORE, str(release), True)])
-    monkeypatch.setattr(space, "cluster_version", lambda daemon: version)
 
 
 @pytest.fixture
@@ -32,7 +26,6 @@ def files(tmp_path, monkeypatch):
     with LonelyFiles(tmp_path / "one") as lonely:
         monkeypatch.setenv(SOCKET_VARIABLE, str(lonely.socket))
         monkeypatch.setenv("TOTEMD_SOCKET", str(lonely.directory / "daemon.sock"))
-        pretend_version(monkeypatch, CURRENT)
         with open_files() as files:
             files.change(
                 [
@@ -95,14 +88,12 @@ def test_a_quota_is_set_enforced_and_cleared(ctl, files):
     assert (ctl("quota"), files.list("/")) == ([], ())
 
 
-def test_a_quota_is_refused_where_it_could_not_work(ctl, files, monkeypatch):
+def test_a_quota_is_refused_where_it_could_not_work(ctl, files):
     files.make_directory("/guests")
     for path in "/", "/guests", "/missing", "/apps/readme":
         ctl(f"quota {path} --total 1K", 1)
     for line in "quota --total 1K", "quota /apps --clear --entries 1", "quota /apps --total 99999999999G":
         ctl(line, 64)
-    pretend_version(monkeypatch, PREVIOUS)
-    ctl("quota /apps --total 1K", 1)
     assert ctl("quota") == []
 
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from service_site import running_site
-from totemd.client import open_files
+from totemd.client._files import Files, connector
 from totemd.client.errors import Refused
 from totemd.ha.core.model.paths import ROOT
 from totemd.ha.core.placing import turns
@@ -33,6 +33,6 @@ def site(shared_site):
         host.faults.clear()
     for host in shared_site.hosts:
         # Only a runner may remove the live state of services.
-        with open_files(host.store.socket, name="contender") as files, suppress(Refused):
+        with Files(connector(host.store.socket, "contender", role="runner"), 30.0) as files, suppress(Refused):
             files.barrier()
             files.remove(ROOT, whole=True)

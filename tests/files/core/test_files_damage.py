@@ -185,7 +185,7 @@ def test_private_always_exists_and_only_its_own_permissions_are_fixed():
     group = with_private()
     assert change(group, Put("/private/key", b"k"), SetRights("/private/key", 0o440, "nginx", in_private=True)) == ""
     assert change(group, SetRights("/private", 0o755, in_private=True)) == "access"
-    assert change(group, SetRights("/private/key", 0o644)) == "access", "as older stores do"
+    assert change(group, SetRights("/private/key", 0o644)) == "access", "as in old journals"
     group.check_alike(1, 2, 3)
     tree = group[3].replica.state.tree
     assert [(tree.at(path).mode, tree.at(path).owner) for path in ("/private", "/private/key")] == [

@@ -140,9 +140,8 @@ class Judge:
         self.token = apply(self.state, Acquire("l", 1, 1000)).token
         self.leases = Leases(life, self.sent.append)
 
-    def round(self, now, members, *, watched=None, silent=(), later_s=0.0, name=b"round"):
+    def round(self, now, members, *, silent=(), later_s=0.0, name=b"round"):
         self.leases.round_ended()
-        self.leases.set_watched(members if watched is None else watched)
         self.leases.set_members(members)
         for member in set(members) - set(silent):
             self.leases.note_incarnation(member, LIFE if member == HOLDER else bytes(member))
@@ -154,10 +153,10 @@ class Judge:
         self.leases.follow("l", self.state.locks.get("l"), now)
 
 
-def test_the_lease_of_an_older_store_counts_from_its_last_renewal():
+def test_the_lease_of_an_absent_store_counts_from_its_last_renewal():
     judge = Judge()
     leases, end = judge.leases, WAIT_S + 1.0
-    assert judge.round(10.0, [HOLDER, ME], watched=[ME], later_s=1.0) == pytest.approx(10.0 + end)
+    assert judge.round(10.0, [ME], later_s=1.0) == pytest.approx(10.0 + end)
     leases.follow("l", judge.state.locks.get("l"), 10.5)
     assert leases.next_deadline() == pytest.approx(10.0 + end)
     judge.renew(11.0)

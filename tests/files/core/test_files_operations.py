@@ -62,7 +62,7 @@ messages = st.one_of(
         Hello, rounds, st.just(1), st.binary(min_size=INCARNATION_BYTES, max_size=INCARNATION_BYTES),
         copies, st.just("n"),
         st.booleans(), st.binary(), st.lists(copies, max_size=2).map(tuple), numbers, st.binary(), st.integers(0, 9),
-        st.integers(0, 9), st.booleans(), st.booleans(), requires=numbers,
+        st.integers(0, 9), st.booleans(), st.booleans(),
     ),
     st.builds(Promised, rounds),
     st.builds(Submitted, rounds, numbers, st.lists(st.tuples(numbers, st.binary()), max_size=2).map(tuple)),

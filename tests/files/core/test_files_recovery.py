@@ -202,8 +202,6 @@ def test_writes_that_a_replica_made_alone_are_recognized_after_either_kind_of_ep
 def test_a_lock_gets_its_whole_lease_after_a_recovery():
     """FIL-33: the lost replicas renewed it after the survivor had begun to count down."""
     group = Forced()
-    for member in group.members.values():
-        member.replica.leases.set_watched([one.me for one in group.members.values()])
     group.settle(1)
     token = done(group, 1, Acquire("l", 1, 20_000)).token
     group.end(1)

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.files.core.messages import PROTOCOL, PROTOCOL_EXCLUSIVE, Hello
+from totemd.files.core.messages import PROTOCOL, Hello
 from totemd.files.core.round import REASONS, Peer, decide
 from totemd.files.core.state import REPLICAS_MAX
-from totemd.releases import CURRENT
+from totemd.releases import CURRENT, PREVIOUS, UNKNOWN, Release
 from totemd.wire.epochs import BLOCK
 
 COPIES = tuple(bytes([number]) * 16 for number in range(1, 6))
@@ -18,7 +18,8 @@ FIRST = BLOCK
 
 
 def hello(number, version=FIRST, *, store=b"S", promised=1, copies=COPIES[:3], digest=b"d", **more):
-    fields = {"quorate": True, "listed": 3, "founds": False, "goes_on": False, "protocol": PROTOCOL, **more}
+    fields = {"quorate": True, "listed": 3, "founds": False, "goes_on": False, "protocol": PROTOCOL}
+    fields |= {"release": CURRENT, **more}
     return Hello(
         b"round...", life=bytes(8), copy=COPIES[number - 1], name=f"n{number}", store=store, copies=copies,
         version=version, digest=digest, promised=promised * BLOCK, **fields,
@@ -37,7 +38,7 @@ def none(number, **more):
     ("hellos", "reason"),
     [
         ([hello(1), hello(2, quorate=False)], "no_quorum"),
-        ([hello(1), hello(2, protocol=PROTOCOL_EXCLUSIVE + 1)], "upgrade"),
+        ([hello(1), hello(2, protocol=PROTOCOL + 1)], "upgrade"),
         ([hello(1), hello(2, protocol=PROTOCOL - 1)], "upgrade"),
         ([hello(1), none(4)], "no_majority"),
         ([hello(1), none(2)], "damaged"),
@@ -61,14 +62,12 @@ def test_reasons_why_a_round_is_blocked(hellos, reason):
     assert reason in REASONS
 
 
-def test_stopped_stores_are_absent_but_never_given_up():
+@pytest.mark.parametrize("release", [UNKNOWN, Release(0, 5)], ids=str)
+def test_nothing_is_decided_beside_an_outdated_store(release):
     """FIL-38."""
-    new = {"protocol": PROTOCOL_EXCLUSIVE, "release": CURRENT}
-    stopped = hello(3, 2 * BLOCK, quorate=False)
-    assert outcome(hello(1, **new), hello(2, release=CURRENT), stopped) == outcome(hello(1), hello(2))
-    assert outcome(hello(1, **new), hello(2, quorate=False, **new), stopped) == "no_quorum"
-    for alone in (hello(1, **new), hello(1, goes_on=True, **new), none(1, founds=True, **new)):
-        assert outcome(alone, stopped) == "upgrade"
+    assert outcome(hello(1), hello(2), hello(3, release=PREVIOUS)) == outcome(hello(1), hello(2), hello(3))
+    for own in (hello(1), hello(1, goes_on=True), none(1, founds=True)):
+        assert outcome(own, hello(2), hello(3, release=release)) == "upgrade"
 
 
 def test_the_newest_state_wins_and_starts_a_new_epoch():

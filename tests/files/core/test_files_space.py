@@ -15,7 +15,7 @@ from totemd.files.core.operation_bytes import checked_operation, decode_operatio
 from totemd.files.core.operations import GROUPS_MAX, Change, SetLimits
 from totemd.files.core.replica import Replica
 from totemd.files.core.rights import ROOT_CALLER, Caller
-from totemd.files.core.rules import RULES_OF_ROOMS, rules_of
+from totemd.files.core.rules import FIRST_RULES, NEWEST_RULES, RULES_OF_ROOMS
 from totemd.files.core.space import own_records
 from totemd.files.core.state import LIMITS_MAX, State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
@@ -66,16 +66,16 @@ class Files:
         self._numbers = count(1)
         assert self.change(MakeDirectory("/app", rights=ANNS)) == ""
 
-    def apply(self, operation, release=CURRENT):
+    def apply(self, operation, rules=NEWEST_RULES):
         _, delivered = as_delivered(*checked_operation(operation))
-        return self.state.apply(b"l" * 8, next(self._numbers), 0, delivered, rules_of(release))[0].code
+        return self.state.apply(b"l" * 8, next(self._numbers), 0, delivered, rules)[0].code
 
-    def change(self, *steps, caller=ROOT_CALLER, release=CURRENT):
-        return self.apply(Change(steps, caller), release)
+    def change(self, *steps, caller=ROOT_CALLER, rules=NEWEST_RULES):
+        return self.apply(Change(steps, caller), rules)
 
     def fill(self):
         """Leave no byte and no entry free."""
-        assert self.change(Put("/app/log", bytes(100)), caller=ANN, release=PREVIOUS) == ""
+        assert self.change(Put("/app/log", bytes(100)), caller=ANN, rules=FIRST_RULES) == ""
         assert self.apply(SetLimits(FILE_BYTES, self.state.tree.bytes, self.state.tree.count)) == ""
 
     def limit(self, content):
@@ -93,7 +93,7 @@ def full():
 
 
 def test_own_records_and_their_directories_fit_into_full_files(full):
-    assert full.change(*FIRST_REPORT, release=PREVIOUS) == "full"
+    assert full.change(*FIRST_REPORT, rules=FIRST_RULES) == "full"
     assert full.change(*FIRST_REPORT) == ""
     assert full.change(Put(f"{NODES}/1", b"")) == ""
     assert full.change(Put("/app/log", bytes(101)), caller=ANN) == "full"
@@ -221,33 +221,9 @@ def test_the_rooms_hold_the_most_services_on_the_most_nodes():
     assert {row.path for row in RESERVED} - ROOM.keys() == {paths.INQUIRIES}
 
 
-def test_the_rule_holds_exactly_while_no_store_of_the_previous_release_takes_part():
-    group = Mixed(CURRENT, CURRENT, PREVIOUS)
-
-    def grow():
-        size = group[1].replica.state.tree.bytes + 1
-        ticket = group[1].replica.submit(Change((Put(QUOTAS, bytes(size)),)), group.now, 10)
-        group.settle(0.3)
-        group.check_alike(*group.members)
-        return group[1].answers[ticket].code
-
-    group.commit(1, Change((Put("/log", b"x"),)))
-    group.commit(1, SetLimits(100, 1, 2))
-    assert grow() == "full"
-    group.end(3)
-    group.settle()
-    assert grow() == ""
-    group.start(3)
-    group.settle()
-    assert grow() == "full"
-    group.install({3: CURRENT})
-    assert grow() == ""
-
-
-@pytest.mark.parametrize(("oldest", "code"), [(CURRENT, ""), (PREVIOUS, "full")])
-def test_a_change_that_arrives_during_a_state_transfer_has_the_rules_of_its_round(oldest, code):
+def test_a_change_that_arrives_during_a_state_transfer_has_the_same_rules():
     """FIL-46."""
-    group = Mixed(CURRENT, oldest, CURRENT)
+    group = Mixed(CURRENT, PREVIOUS, CURRENT)
     group.end(3)
     group.settle()
     group.commit(1, Change((Put("/log", b"x"),)))
@@ -260,7 +236,7 @@ def test_a_change_that_arrives_during_a_state_transfer_has_the_rules_of_its_roun
     ticket = group[1].replica.submit(Change((Put(QUOTAS, b"x"),)), group.now, 10)
     before = group[1].replica.state.version
     group.settle()
-    assert group[1].answers[ticket].code == code
+    assert group[1].answers[ticket].code == ""
     group.check_alike(1, 2, 3)
     # A replica that has diverged is repaired in a further round.
     assert epoch_of(group[3].replica.state.version) == epoch_of(before)
@@ -314,7 +290,7 @@ def test_a_quota_limits_growth_by_any_step_and_user():
     assert files.change(MakeDirectory("/app/c"), caller=ANN) == "full"
     assert files.change(Rename("/app/b", "/app/inner/b")) == "full"
     assert files.change(Put("/app/new", bytes(6)), Rename("/app/new", "/app/b"), caller=ANN) == ""
-    assert files.change(Put("/app/c", bytes(99)), release=PREVIOUS) == ""
+    assert files.change(Put("/app/c", bytes(99)), rules=FIRST_RULES) == ""
     # Beyond its quota, a directory can still be tidied.
     assert files.change(Rename("/app/c", "/app/d"), Put("/app/d", bytes(50))) == ""
     assert files.change(Remove("/app/d"), Put("/app/d", bytes(50))) == ""

@@ -82,7 +82,7 @@ def test_a_malformed_report_is_rejected(fields):
         decode_report(msgpack.packb(fields))
 
 
-def test_the_newer_fields_are_optional():
+def test_the_fields_of_a_later_release_are_ignored():
     report = Report(
         1,
         False,
@@ -98,7 +98,7 @@ def test_the_newer_fields_are_optional():
     )
     data = encode_report(report, asks=False)
     assert decode_report(data) == (report, False)
-    assert decode_report(msgpack.packb(msgpack.unpackb(data)[:6])) == (Report(1, False, "", 2, 3), False)
+    assert decode_report(msgpack.packb([*msgpack.unpackb(data), "new"])) == (report, False)
 
 
 def test_mounts_fall_silent_and_only_the_unit_is_missed():

@@ -258,7 +258,7 @@ given_back = test_the_vote_is_not_used_once_the_daemon_may_release_it
         (round_module._with_witness, "newest < floor", "False", partial(rolled_back, "stale")),
         (round_module._with_witness, "mark > newest", "False", partial(rolled_back, "damaged")),
         (
-            round_module._decide_among,
+            round_module.decide,
             "next_epoch(floor, narrow=True)",
             "0",
             partial(test_a_replica_that_missed_writes_needs_a_takeover, 1, 2),

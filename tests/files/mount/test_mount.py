@@ -25,6 +25,7 @@ from mount_model import TwoMounts
 from lonely_files import LonelyFiles
 from totemd.cli.ctl import main
 from totemd.client import blocking, open_files
+from totemd.client._files import Files, connector
 from totemd.client.files import set_limits
 from totemd_lab import proc
 from totemd_lab.configuration import RingSettings
@@ -530,7 +531,7 @@ def test_a_damaged_journal_does_not_lose_acknowledged_writes(nodes, capsys):
 
 def test_the_mount_cannot_change_the_owner_record_of_a_service(nodes):
     path, top = "/totemd-services/owners/web", nodes[0].place / "totemd-services"
-    with open_files(nodes[0].socket, name="contender") as runner:
+    with Files(connector(nodes[0].socket, "contender", role="runner"), 30.0) as runner:
         for name in ("", "/owners", "/definitions"):
             runner.make_directory(f"/totemd-services{name}")
         runner.put("/totemd-services/definitions/web", b"{}")

@@ -19,7 +19,6 @@ from totemd.files.core.operations import Acquire, Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename
 from totemd.files.store import conflict_copies, disk_worker, journal
-from totemd.files.store import disk as disk_module
 from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
 from totemd.files.store.kernel_writes import KernelWrites
@@ -108,7 +107,6 @@ class Workload:
         self.commit()
         await self.write(Change((Remove("/e", whole=True),)))
         assert self.disk.view.tree.removals
-        disk_module.QUICK_BYTES = 0
         await self.new_epoch()
 
     async def write(self, *operations):
@@ -185,7 +183,6 @@ class Workload:
                 if not self.state.version:
                     self.save(self.state.found({}))
                 for step in (self.new_epoch, *plan, self.write, self.checkpoint):
-                    disk_module.QUICK_BYTES = self.random.choice([0, 0, 10**6])
                     await step()
                 nursery.cancel_scope.cancel()
         self.commit()

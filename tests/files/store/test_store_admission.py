@@ -44,9 +44,9 @@ def test_a_token_changes_nothing_that_is_reserved_for_local_users(top):
         check_token_step(tree, step)
 
 
-def test_the_role_decides_who_is_a_runner_and_released_runners_need_none(lonely):
-    runners = [("any", "runner"), ("contender", ""), ("inquiries", "")]
-    for name, role in [*runners, ("runner", ""), ("contender", "mount"), ("inquiries", "unknown")]:
+def test_the_role_decides_who_is_a_runner(lonely):
+    runners = [("any", "runner")]
+    for name, role in [*runners, ("runner", ""), ("contender", ""), ("contender", "mount"), ("inquiries", "unknown")]:
         with Files(connector(lonely.socket, name, role=role), 30.0) as files:
             files.make_directory("/totemd-services", may_exist=True)
             for directory in ("/totemd-services/owners", "/totemd-services/nodes"):

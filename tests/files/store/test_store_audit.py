@@ -15,7 +15,6 @@ from totemd.files.store.audit import (
     Author,
     Edit,
 )
-from totemd.releases import CURRENT, Release
 
 
 def events_for(tmp_path, writes):
@@ -23,7 +22,7 @@ def events_for(tmp_path, writes):
     texts = []
 
     async def note(request):
-        texts.append(request(()).arguments["text"])
+        texts.append(request.arguments["text"])
 
     async def run():
         recorder = Audit(note, str(tmp_path / "no.sock"))
@@ -65,13 +64,12 @@ def test_one_doubtful_change_makes_its_summary_doubtful(tmp_path):
     assert texts[-1].startswith("may have committed 2 changes")
 
 
-def notes_for(tmp_path, author, kind, names, release):
+def notes_for(tmp_path, author, kind, names):
     """Record one change for each list of services, and return the arguments of the requests to the daemon."""
     sent = []
 
     async def note(request):
-        if made := request(release):
-            sent.append(made.arguments)
+        sent.append(request.arguments)
 
     async def run():
         audit = Audit(note, str(tmp_path / "no.sock"))
@@ -89,16 +87,10 @@ def notes_for(tmp_path, author, kind, names, release):
 
 def test_a_summary_accounts_for_all_services_in_little_room(tmp_path):
     names = [[f"service-{number}"] for number in range(900)]
-    sent = notes_for(tmp_path, Author(user="root"), "user_change", names, CURRENT)
+    sent = notes_for(tmp_path, Author(user="root"), "user_change", names)
     assert len(sent) == ADMINISTRATIVE_BURST_EVENTS + 1
     assert len(sent[-1]["details"]) < 2500
     last = json.loads(sent[-1]["details"])
     counted = len(last["changes"]) + len(last["other_services"]) + last["unnamed_services"]
     assert counted == len(last["changes"]) + last["omitted"] == 900 - ADMINISTRATIVE_BURST_EVENTS
     assert last["span_s"] == INTERVAL_S
-
-
-def test_a_daemon_of_the_previous_release_gets_only_what_it_knows(tmp_path):
-    assert notes_for(tmp_path, Author(user="root"), "user_change", [["web"]], Release(0, 5)) == []
-    (sent,) = notes_for(tmp_path, Author("ci"), "token_action", [["web"]], Release(0, 5))
-    assert (sent["kind"], sent.keys()) == ("token_write", {"kind", "text"})

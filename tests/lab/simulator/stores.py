@@ -638,7 +638,7 @@ class SimulatedStore:
         elif isinstance(event, CpgDelivered) and event.group == LOCKS:
             self.replica.leases.shared(event.data, self.replica.state.locks.all(), now)
         elif isinstance(event, CpgMembershipChanged) and event.group == LOCKS:
-            self.replica.leases.set_watched([(member.nodeid, member.pid) for member in event.members])
+            return
         elif isinstance(event, CpgDelivered):
             was_behind = self.replica.behind
             try:

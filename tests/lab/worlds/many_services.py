@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from fake_daemon import NODES as NODES_REPLY
 from fake_daemon import STATUS, FakeDaemon
 from totemd import __version__
-from totemd.client import open_files
+from totemd.client._files import Files, connector
 from totemd.documents import encode, encode_tersely
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, present
@@ -61,7 +61,7 @@ def large_cluster(directory, nodes, services, lost=0):
         (node,) = lab.form("n1")
         lab.start_stores()
         # Only a runner may write the live state of services.
-        with open_files(node.store.socket, name="contender") as files:
+        with Files(connector(node.store.socket, "contender", role="runner"), 30.0) as files:
             files.change(
                 [{"do": "directory", "path": path, "may_exist": True} for path in (ROOT, DEFINITIONS, OWNERS, NODES)],
                 caller=("root", "root"),

@@ -5,13 +5,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from itertools import chain
 from pathlib import Path
-from typing import IO, Annotated, Any, Final
+from typing import IO, Annotated, Final
 
 from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
-from totemd.admin.disasters.capacity import covering
 from totemd.admin.disasters.saved_payloads import saved_records
 from totemd.admin.errors import CommandError
-from totemd.admin.files.checks import Usage
 from totemd.admin.files.secret_files import about_withheld, holds_secret, withheld_paths
 from totemd.admin.files.staging import is_staged
 from totemd.admin.operation import Declaration, Field, operation
@@ -81,14 +79,6 @@ def why_not_current(files: Files) -> str:
     return ""
 
 
-def store_status(files: Files) -> dict[str, Any]:
-    """Return the store's status. Raise CommandError if the store is too old for backups and recoveries."""
-    status = files.status()
-    if "applied" not in status:
-        raise CommandError("the running totemd-files is too old for this command: upgrade and restart it")
-    return status
-
-
 class Snapshot:
     """A consistent copy of the cluster, which the store keeps until it has been written.
 
@@ -106,7 +96,7 @@ class Snapshot:
                 break
         else:
             raise CommandError("no backup was written, because the configuration keeps changing: try again")
-        status = store_status(files)
+        status = files.status()
         if status["nodeid"] != daemon.welcome.nodeid or status["reason"] == "other_store" or not status["applied"]:
             raise CommandError(
                 "no backup was written, because this node has no replica of the cluster's files: try another node"
@@ -114,8 +104,7 @@ class Snapshot:
         if status["damaged"]:
             caveat = "this node's replica is damaged"
         self._count = int(status["entries"])
-        # More than a limit can be in use, but release 0.5 restores only a backup that fits its own limits.
-        limits = covering(Limits(**status["limits"]), Usage(self._count, status["bytes"]))
+        limits = Limits(**status["limits"])
         self.manifest = replace(
             before, time_ns=time.time_ns(), caveat=caveat, files_version=status["applied"], limits=limits
         )
@@ -193,12 +182,10 @@ def _from_daemon(daemon: BlockingClient) -> Manifest:
     except Refused as error:
         if error.code == "access":
             raise CommandError("only root may back up the cluster, because a backup holds its secrets") from None
-        raise CommandError(
-            f"the running daemon cannot export its API tokens ({error}): upgrade and restart it"
-        ) from None
+        raise
     status = daemon.status()
     active = status.configuration
-    assert active is not None, "the daemon is new enough to export tokens"
+    assert active is not None
     if active.cluster_id:
         text = daemon.config_show().text or ""
     else:

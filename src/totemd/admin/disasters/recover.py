@@ -5,7 +5,6 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
-from totemd.admin.disasters.backup import store_status
 from totemd.admin.disasters.old_hosts import Answers, probe
 from totemd.admin.errors import CommandError
 from totemd.admin.files.secret_files import confidential_paths
@@ -243,7 +242,7 @@ class Recovery:
 
     def _observe_replicas(self) -> Replicas | None:
         try:
-            status, stores = store_status(self._files), self._files.survey()["stores"]
+            status, stores = self._files.status(), self._files.survey()["stores"]
         except CannotConnect:
             return Replicas(STORE_STOPPED) if is_switched_on() else None
         if status["reason"] not in ("", "no_quorum"):

@@ -1,6 +1,6 @@
 """Carries the pins and payloads of services through a backup, in owner records that name no owner (OWN-42).
 
-A host of the restored cluster may still have its containers. Earlier releases skip these records.
+A host of the restored cluster may still have its containers.
 """
 
 from collections.abc import Iterable, Iterator

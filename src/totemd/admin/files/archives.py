@@ -70,7 +70,7 @@ def backup_files(session: Session, destination: Annotated[Destination, Field("Ar
     """Write a consistent snapshot of the shared files to a tar archive, with owners, modes and times."""
     files, unreadable = session.store, list[str]()
     outdated, status = why_not_current(files), files.status()
-    is_empty, is_damaged = _has_nothing_to_save(files, status), bool(status.get("damaged"))
+    is_empty, is_damaged = _has_nothing_to_save(files, status), bool(status["damaged"])
     if is_empty and outdated:
         raise CommandError(
             "no backup was written, because this node's replica is empty and other nodes may have newer data "

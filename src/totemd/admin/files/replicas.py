@@ -121,5 +121,5 @@ def forget_lost_replicas(session: Session, yes: bool = False) -> LostReplicas:
     if yes:
         session.store.go_on()
     lost = tuple(replica["name"] for replica in status["copies"] if not replica["here"])
-    damaged = tuple(replica["name"] for replica in status["copies"] if replica.get("damaged"))
+    damaged = tuple(replica["name"] for replica in status["copies"] if replica["damaged"])
     return LostReplicas(lost, damaged, status["reason"] == "stale", yes, yes)

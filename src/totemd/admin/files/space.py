@@ -9,12 +9,10 @@ from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.session import Session
 from totemd.client import Files
 from totemd.client.errors import Refused
-from totemd.client.versions import cluster_version
 from totemd.errors import printable
 from totemd.files.core import quotas
 from totemd.files.core.entry import DEPTH_MAX, Names, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.space import SPACE_RULES
 from totemd.files.core.totals import Amount
 from totemd.files.reserved import QUOTAS
 from totemd.files.trust import root_only
@@ -92,8 +90,6 @@ def _check_settable(session: Session, names: Names) -> None:
         raise CommandError(f"{printable(path)} cannot have a quota: {obstacle}", "invalid")
     if session.store.stat(path).kind != "directory":
         raise CommandError(f"{printable(path)} is not a directory", "not_a_directory")
-    if refusal := cluster_version(session.daemon).refusal(SPACE_RULES):
-        raise CommandError(refusal, "not_supported")
 
 
 def _stored(files: Files) -> tuple[int, dict[Names, Amount]]:

@@ -100,7 +100,7 @@ def erase(arguments: Namespace) -> int:
         done = secrecy.erase_file_versions(session, arguments.path)
     text = f"Erased the older versions of {done.path} on {abbreviated(done.erased_on) or 'no node'}."
     if done.pending_on:
-        text += f" Not yet on {', '.join(done.pending_on)}: each erases them once it is online, upgraded and healthy."
+        text += f" Not yet on {', '.join(done.pending_on)}: each erases them once it is online and healthy."
     text += " A copy under another path keeps its own older versions."
     status = print_outcome(arguments, session, done, printable(text))
     return UndecidedError.exit_status if done.pending_on else status

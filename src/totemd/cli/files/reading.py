@@ -16,7 +16,6 @@ from totemd.cli.files.trees import local_mode, report_unreadable, write_file, wr
 from totemd.client import FileEntry, OldVersion, VerifiedCopy
 from totemd.diagnosis.names import counted
 from totemd.errors import printable, printable_lines
-from totemd.files.core.peer_releases import upgrade_advice
 from totemd.files.mount.mountpoint import about_local_files
 from totemd.naming import abbreviated
 from totemd.presentation.render import jsonable
@@ -73,8 +72,6 @@ def status_text(found: dict[str, Any]) -> str:
             "The witness can only break a tie between exactly two replicas of the shared files: "
             "run totemd-files on both voting nodes."
         )
-    if found.get("outdated") and found["reason"] != "upgrade":
-        lines.append(f"{printable(upgrade_advice(found['outdated']))}.")
     if found.get("damaged"):
         lines.append(
             "This node's replica is damaged and has lost writes that it had stored. Until it has fetched them from "

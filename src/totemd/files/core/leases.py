@@ -60,10 +60,6 @@ class Leases:
         self._incarnation = life
         self._emit = emit
         self._countdowns: dict[str, Countdown] = {}
-        # Only these processes may renew their clients' locks without asking the other nodes, because their hanging
-        # would be detected.
-        self._watched: frozenset[Member] = frozenset()
-        """The stores, on all nodes, that their daemon monitors for hangs."""
         self._members: frozenset[Member] = frozenset()
         self._incarnations: dict[Member, bytes] = {}
         """The incarnation of each store that has announced it."""
@@ -83,11 +79,6 @@ class Leases:
 
     # Membership
 
-    def set_watched(self, members: Collection[Member]) -> None:
-        """Record the stores that their daemon will disconnect if they hang."""
-        # They are the members of the cpg group `totemd.locks`.
-        self._watched = frozenset(members)
-
     def set_members(self, members: Collection[Member]) -> None:
         """Record which totemd-files processes are present, that is, in the cpg group `totemd.files`."""
         self._members = frozenset(members)
@@ -102,13 +93,13 @@ class Leases:
     def _may_extend(self, incarnation: bytes) -> bool:
         """Return whether the totemd-files process with id `incarnation` might still be renewing cluster locks.
 
-        The answer is yes while the process may still be in both of the cpg groups `totemd.files` and `totemd.locks`.
+        The answer is yes while the process may still be in the cpg group `totemd.files`.
         """
         # A process renews locks without telling the other nodes, so a lack of renewal messages proves nothing. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.
         known_member = self._member_by_incarnation.get(incarnation)
-        for member in self._watched if known_member is None else self._watched & {known_member}:
-            if member in self._members and self._incarnations.get(member, incarnation) == incarnation:
+        for member in self._members if known_member is None else self._members & {known_member}:
+            if self._incarnations.get(member, incarnation) == incarnation:
                 return True
         return False
 

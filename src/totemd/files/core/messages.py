@@ -14,13 +14,7 @@ from totemd.releases import UNKNOWN, Release, release_of
 from totemd.wire.epochs import BLOCK, EPOCH_MAX
 
 PROTOCOL: Final = 2
-"""The replication protocol's number. A store takes no part in a round with a hello whose number it does not know."""
-PROTOCOL_EXCLUSIVE: Final = 3
-"""The same protocol, under a number that stops the stores of releases up to 0.4."""
-
-FEATURES: Final = 127
-"""All feature bits of a hello. Only stores up to 0.4 read them."""
-FEATURE_LEASED_FILES: Final = 16
+"""The replication protocol's number. A store takes no part in a round with another. Release 0.6 has also used 3."""
 
 ROUND_BYTES: Final = 8
 INCARNATION_BYTES: Final = 8
@@ -95,15 +89,13 @@ class Hello:
     goes_on: bool
     """Whether the operator has told the sender to go on without the absent replicas, because they are lost for good."""
     release: Release = UNKNOWN
-    """UNKNOWN in the hellos of releases up to 0.4."""
+    """UNKNOWN if the hello names none."""
     marks: tuple[tuple[bytes, int], ...] = ()
     """The highest file system version that the sender has seen each replica save, as (replica id, version) pairs.
 
     A replica that now reports less has lost writes.
     """
     witness: WitnessView = NO_WITNESS
-    requires: int = 0
-    """The feature bits that a store needs to hold the sender's state. Only stores up to 0.4 act on them."""
     abstains: bool = False
     """Whether the sender's node has no vote, so that its replica must not be added in this round."""
 
@@ -431,12 +423,9 @@ def encode_message(message: Message) -> bytes:
         named = {name: getattr(message, name) for name in Hello.__match_args__}
         # Stores skip anything in this list that is not a replica id, so new fields can go here.
         extension: dict[str, object] = {
-            "features": FEATURES,
             "marks": dict(named.pop("marks")),
             "release": str(named.pop("release")),
         }
-        if requires := named.pop("requires"):
-            extension["requires"] = requires
         if named.pop("abstains"):
             extension["abstains"] = True
         # The fixed field counts whole blocks.
@@ -524,10 +513,9 @@ def decode_message(data: bytes) -> Message:
                 _hello_release(extension),
                 _hello_marks(extension),
                 _hello_witness(extension),
-                _hello_number(extension, "requires", NUMBER_MAX),
                 extension.get("abstains") is True,
             )
-        case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL_EXCLUSIVE:
+        case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL:
             return Hello(_check_round_id(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
         case [2, bytes(round_)]:
             return Promised(_check_round_id(round_))
@@ -589,7 +577,7 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(replica_ids: list[object]) -> dict[object, object]:
-    """Return the map of named fields at the end of a hello's list of replicas. The oldest stores send none."""
+    """Return the map of named fields at the end of a hello's list of replicas."""
     if replica_ids and isinstance(last := replica_ids[-1], dict):
         return last
     return {}

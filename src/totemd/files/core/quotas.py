@@ -1,6 +1,6 @@
 """The quotas of directories ([FIL-45]).
 
-They are the lines of an ordinary file, so earlier releases can replicate them, and backups have them.
+They are the lines of an ordinary file, so backups have them.
 """
 
 import re

@@ -36,9 +36,7 @@ from totemd.files.core.leased_files import FILES_PER_LEASE_MAX
 from totemd.files.core.leases import Leases
 from totemd.files.core.marks import Marks, damaged_among
 from totemd.files.core.messages import (
-    FEATURE_LEASED_FILES,
     PROTOCOL,
-    PROTOCOL_EXCLUSIVE,
     ROUND_BYTES,
     Begin,
     CaughtUp,
@@ -66,7 +64,6 @@ from totemd.files.core.messages import (
 from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import STEPS_MAX, Change, Operation, RemoveReplica
-from totemd.files.core.peer_releases import outdated_among, stopped_among, upgrade_advice
 from totemd.files.core.pending import ANYONE, WINDOW_BYTES, PendingOperations, Writer
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.reads.waiting import Reads
@@ -81,9 +78,11 @@ from totemd.files.core.round import (
     combines_answers,
     decide,
     explain,
+    outdated_among,
+    upgrade_advice,
 )
 from totemd.files.core.round_starts import JoinWave, PromiseRelay, RingDelay
-from totemd.files.core.rules import rules_of
+from totemd.files.core.rules import NEWEST_RULES
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import MakeDirectory
@@ -192,7 +191,7 @@ class Replica:
         self.release = releases.UNKNOWN
         """The oldest release among the stores that take part in this round, which decides what they may send."""
         self.outdated: dict[Member, str] = {}
-        """The node name of each store in the group that is too old. While there is one, rounds are exclusive."""
+        """The node name of each store in the group that is too old. While one answers, writes are blocked."""
         self.wants_private = False
         """Whether this node should create /private, the root-only directory of the shared files, if it is missing.
 
@@ -297,10 +296,6 @@ class Replica:
             eligible = [member for member in eligible if self._peers[member].hello.copy in self.state.copies]
         return self.phase is CURRENT and self._me == min(eligible, default=None)
 
-    @property
-    def _protocol(self) -> int:
-        return PROTOCOL_EXCLUSIVE if self.outdated else PROTOCOL
-
     def awaits(self, member: Member) -> bool:
         """Return whether the replica `member` must apply a file write before the writing client gets its reply."""
         peer = self._peers.get(member)
@@ -326,7 +321,7 @@ class Replica:
             )
         is_due = next_change(state, self._peers, self._listed, self._without_votes) is not None
         is_settled = self.committed >= state.copies_since and not is_due
-        return describe(state, self._peers, self.outdated, is_settled=is_settled)
+        return describe(state, self._peers, is_settled=is_settled)
 
     # Inputs
 
@@ -786,7 +781,7 @@ class Replica:
         self._send(
             Hello(
                 message.round,
-                self._protocol,
+                PROTOCOL,
                 identity.life,
                 identity.copy,
                 identity.name,
@@ -802,7 +797,6 @@ class Replica:
                 releases.CURRENT,
                 self.marks.items(),
                 self.witness.view,
-                FEATURE_LEASED_FILES if state.leased.tokens else 0,
                 identity.nodeid in self._without_votes,
             )
         )
@@ -919,16 +913,10 @@ class Replica:
         # All replicas have reported by now. Every node has received the same reports, and so reaches the same decision.
         hellos = {member: peer.hello for member, peer in sorted(self._peers.items())}
         self._compare_marks(hellos)
-        self.outdated = {member: hellos[member].name for member in sorted(outdated_among(hellos))}
-        if hellos[self._me].protocol != self._protocol:
-            # To the stores that go on with this round, this one is merely slow.
-            self._end_round("comparing")
-            self._request_round()
-            return
+        self.outdated = outdated_among(hellos)
         if self.outdated:
             self._emit(LogMessage("warning", upgrade_advice(self.outdated.values())))
-        stopped = stopped_among(hellos)
-        self.present = frozenset(hello.copy for member, hello in hellos.items() if member not in stopped)
+        self.present = frozenset(hello.copy for hello in hellos.values())
         decision = decide(self._peers, self._round)
         if decision == "no_quorum" and self.quorate:
             # A member has not learned of the quorum yet. Either it asks for a new round when it does, or the next round
@@ -1082,13 +1070,12 @@ class Replica:
         self._send_operations()
 
     def _on_operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
-        rules = rules_of(self.release)
         found = []
         for number, sent in message.operations:
             encoded = self._portions.complete(sender, sent)
             operation = self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded)
             encoded, operation = as_delivered(encoded, operation)
-            cause = OperationRecord(peer.hello.life, number, message.time_ns, encoded, rules)
+            cause = OperationRecord(peer.hello.life, number, message.time_ns, encoded, NEWEST_RULES)
             found.append(DeliveredOperation(cause, operation))
         if self._combined is not None:
             self._combined.delivered(sender, self.now)

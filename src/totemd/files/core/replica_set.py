@@ -46,9 +46,7 @@ def next_change(
     return None
 
 
-def describe(
-    state: State, peers: Mapping[Member, Peer], outdated: Collection[Member], *, is_settled: bool
-) -> ReplicaSet:
+def describe(state: State, peers: Mapping[Member, Peer], *, is_settled: bool) -> ReplicaSet:
     """Return the report of a store that accepts writes."""
     counted = counted_nodes(state)
     # A node's new disk is no help while it is the old one that counts.
@@ -59,8 +57,7 @@ def describe(
         counted,
         nodes_of([member for member, peer in usable.items() if peer.is_awaited]),
         nodes_of([member for member, peer in peers.items() if peer.hello.abstains]),
-        nodes_of(outdated),
-        is_settled,
+        is_settled=is_settled,
     )
 
 

@@ -34,7 +34,7 @@ The limit exists because all replicas are blocked while they apply the transacti
 """
 
 AUTHOR_PREFIX: Final = "by:"
-"""A change carries its author as a last group name, which older replicas can decode. No real group has a colon."""
+"""A change carries its author as a last group name. No real group has a colon."""
 
 
 @record
@@ -53,7 +53,7 @@ class Caller:
 
     @property
     def author(self) -> str:
-        """Who made a change, for the file history; empty if an older store admitted it."""
+        """Who made a change, for the file history; empty if no client did."""
         last = self.groups[-1]
         return last[len(AUTHOR_PREFIX) :] if last.startswith(AUTHOR_PREFIX) else ""
 

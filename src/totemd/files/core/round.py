@@ -10,10 +10,10 @@ from itertools import islice
 from typing import Final
 
 from totemd.files.core.marks import damaged_among
-from totemd.files.core.messages import PROTOCOL, PROTOCOL_EXCLUSIVE, Hello, Member
-from totemd.files.core.peer_releases import stopped_among
+from totemd.files.core.messages import PROTOCOL, Hello, Member
 from totemd.files.core.state import REPLICAS_MAX, VotingReplica
 from totemd.record import record
+from totemd.releases import PREVIOUS
 from totemd.wire.epochs import EPOCH_MAX, is_takeover, next_epoch
 
 _OTHERWISE: Final = "If you cannot, see `totemctl why`"
@@ -59,6 +59,21 @@ FEW_STORES: Final = 4
 def explain(reason: str, *, all_present: bool) -> str:
     """Return the text for a reason code; "" for none. `all_present` says that no replica is missing."""
     return _LOST_EVERYWHERE if all_present and reason in ("damaged", "stale") else REASONS.get(reason, "")
+
+
+def outdated_among(hellos: Mapping[Member, Hello]) -> dict[Member, str]:
+    """Return the node name of each store that is older than the previous release."""
+    # The hello of another protocol may be unreadable.
+    readable = {member: hello for member, hello in hellos.items() if hello.protocol == PROTOCOL}
+    return {member: hello.name for member, hello in readable.items() if hello.release < PREVIOUS}
+
+
+def upgrade_advice(names: Collection[str]) -> str:
+    """Return what to do about the outdated stores on the nodes `names`."""
+    return (
+        f"totemd-files on {', '.join(names)} is older than {PREVIOUS}, and this release does not work beside it: "
+        "stop totemd-files there, or upgrade totemd and restart both"
+    )
 
 
 class Peer:
@@ -145,19 +160,10 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     `Decision`, or a reason code such as "no_majority" if replication cannot resume.
     """
     hellos = {member: peer.hello for member, peer in sorted(peers.items())}
-    if any(hello.protocol not in (PROTOCOL, PROTOCOL_EXCLUSIVE) for hello in hellos.values()):
+    # Ignoring such a store is unsafe: it would take the others' promises for answers to its own decision. To stores
+    # that do go on with it, this one has merely fallen silent after its hello.
+    if outdated_among(hellos) or any(hello.protocol != PROTOCOL for hello in hellos.values()):
         return "upgrade"
-    stopped = stopped_among(hellos)
-    decision = _decide_among({member: hello for member, hello in hellos.items() if member not in stopped}, round_)
-    if not stopped or decision == "no_quorum":
-        return decision
-    # The stopped stores may have what the others lack, so the remedy is neither a recovery nor a new file system.
-    if isinstance(decision, str) or decision.founded is not None or decision.left is not None:
-        return "upgrade"
-    return decision
-
-
-def _decide_among(hellos: Mapping[Member, Hello], round_: bytes) -> Decision | str:
     if not all(hello.quorate for hello in hellos.values()):
         return "no_quorum"
     epoch = next_epoch(max(hello.promised for hello in hellos.values()), narrow=True)

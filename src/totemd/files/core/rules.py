@@ -1,21 +1,14 @@
 """Numbers the sets of rules by which replicas apply an operation ([FIL-46]).
 
-All replicas must reach the same result, so a round uses the rules of its oldest store. The journal has their number
-for each operation, so that a replay reaches that result too. Whatever changes a result needs a new number.
+All replicas must reach the same result, and so must a replay: the journal has the number for each operation. Whatever
+changes a result needs a new number. The release before cannot replay it, so a round may use it only if every hello
+says that the cluster version is committed.
 """
 
 from typing import Final
 
-from totemd.files.core.space import SPACE_RULES
-from totemd.releases import Release
-
 FIRST_RULES: Final = 0
-"""Each step is held to the total size and the number of entries."""
+"""Each step is held to the total size and the number of entries. Only journals from before 0.7 have these."""
 RULES_OF_ROOMS: Final = 1
 """A change is judged as a whole, with reserved rooms and quotas."""
 NEWEST_RULES: Final = RULES_OF_ROOMS
-
-
-def rules_of(release: Release) -> int:
-    """Return the rules of a round whose oldest store has this release."""
-    return RULES_OF_ROOMS if release >= SPACE_RULES.since else FIRST_RULES

@@ -10,26 +10,13 @@ from typing import Final
 from totemd.files.core.entry import DIRECTORY, LINK, PRIVATE, ROOT, Entry
 from totemd.files.core.tree import TreeQueries
 from totemd.files.reserved import AGENTS, FENCE_SECRETS, SECRET_LABEL
-from totemd.releases import ClusterVersion, Feature, Part, Release
 
-MARKING: Final = Feature("marking files as secret", Release(0, 5))
 MARK: Final = ":secret"
 
 _LABEL: Final = SECRET_LABEL.rstrip()
 _LABEL_AFTER_BOM: Final = BOM_UTF8 + _LABEL
 _LABEL_UTF16_LE: Final = BOM_UTF16_LE + _LABEL.decode().encode("utf-16-le")
 _LABEL_UTF16_BE: Final = BOM_UTF16_BE + _LABEL.decode().encode("utf-16-be")
-
-
-def marking_refusal(version: ClusterVersion) -> str:
-    """Return why nothing may be made secret yet, or "". The witness and the runners serve no files."""
-    # An absent node is known only by its oldest program.
-    relevant = [
-        program
-        for program in version.programs
-        if program.part != Part.WITNESS and not (program.part == Part.RUNNER and program.is_present)
-    ]
-    return ClusterVersion.of(relevant).refusal(MARKING)
 
 
 def is_marked(group: str) -> bool:

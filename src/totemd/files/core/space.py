@@ -14,9 +14,6 @@ from totemd.files.core.steps import MakeLink, Put, Remove, Rename, Step
 from totemd.files.core.totals import Amount, is_root_only
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import ROOMS, RUNS
-from totemd.releases import Feature, Release
-
-SPACE_RULES: Final = Feature("quotas of directories", Release(0, 6))
 
 _ROOMS: Final = {split(room.path): Amount(room.bytes, room.entries) for room in ROOMS}
 _RUNS: Final = split(RUNS)

@@ -110,13 +110,11 @@ def decode_report(data: bytes) -> tuple[Report, bool]:
 
 
 def _decode_more(fields: list[object]) -> tuple[str, str, int, tuple[Mount, ...], ConnectionUsage | None]:
-    """Decode the fields that release 0.2.0 does not send. Ignore any others."""
+    """Decode the fields from `disk_fault` to `connections`. Ignore those that a later release has added."""
     match fields:
-        case [str(fault), str(directory), int(slow_us), list(mounts) | tuple(mounts), *more] if (
-            len(mounts) <= MOUNTS_MAX
-        ):
+        case [str(fault), str(directory), int(slow_us), list(mounts), *more] if len(mounts) <= MOUNTS_MAX:
             return fault, directory, max(0, slow_us), tuple(map(_decode_mount, mounts)), _decode_connections(more)
-    return "", "", 0, (), None
+    raise _malformed()
 
 
 def _decode_connections(fields: list[object]) -> ConnectionUsage | None:

@@ -751,7 +751,7 @@ class Tree(TreeQueries):
         """Set an entry's mode, owner, group or modification time, and return the changed entry.
 
         The permissions of the root-only directory /private are fixed. The flag `in_private` allows permission changes
-        below that directory. Callers set it only if all nodes run a release that supports such changes.
+        below that directory.
         """
         found = self.at(target)
         if self._is_private(self.names_of(found)) and not (in_private and found.parent != ROOT):
@@ -761,10 +761,7 @@ class Tree(TreeQueries):
                 found.group if group is None else group,
             )
             if wanted != Rights(found.mode, found.owner, found.group):
-                text = f"/{PRIVATE} must keep mode 700 and owner root"
-                if found.parent != ROOT:
-                    text = f"to change modes or owners below /{PRIVATE}, first upgrade totemd-files on all nodes"
-                raise FileError("access", text)
+                raise FileError("access", f"/{PRIVATE} must keep mode 700 and owner root")
         return self._change(found, version, mode=mode, owner=owner, group=group, mtime_ns=mtime_ns)
 
     def _change(

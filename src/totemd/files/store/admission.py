@@ -10,14 +10,10 @@ from totemd.files.core.rights import ROOT_CALLER, Caller, targets_of
 from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, Remove, Step
 from totemd.files.core.tree import Tree
-from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE, Writers, reserved_for
+from totemd.files.reserved import Writers, reserved_for
 from totemd.files.store.audit import Edit
 from totemd.ids import NodeId
 from totemd.record import record
-
-RUNNER_CLIENTS: Final = "contender", "inquiries"
-_FORMER_ROLES: Final = {**dict.fromkeys(RUNNER_CLIENTS, RUNNER_ROLE), "mount": MOUNT_ROLE}
-"""Releases up to 0.3.0 have no role in their hello, and use these client names instead."""
 
 TOKEN_CALLERS: Final = {
     "viewer": Caller("totemd-viewer", ("totemd-viewer",)),
@@ -76,12 +72,7 @@ class Hello:
     def parse(hello: Mapping[str, object]) -> "Hello":
         login = hello.get("login")
         is_name = type(login) is str and _LOGIN.fullmatch(login)
-        return Hello(str(hello.get("client")), role_in(hello), str(login) if is_name else "")
-
-
-def role_in(hello: Mapping[str, object]) -> str:
-    """Return the role that a client has declared; empty if none."""
-    return str(hello.get("role", _FORMER_ROLES.get(str(hello.get("client")), "")))
+        return Hello(str(hello.get("client")), str(hello.get("role", "")), str(login) if is_name else "")
 
 
 def check_token_step(tree: Tree, step: Step) -> None:

@@ -7,7 +7,7 @@ import json
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
@@ -17,7 +17,6 @@ from totemd.client.requests import Request
 from totemd.errors import printable
 from totemd.files.core.errors import FileError
 from totemd.record import record
-from totemd.releases import Release, release_of
 from totemd.services.history.event import EventKind
 
 BURST_EVENTS: Final = 10
@@ -31,10 +30,6 @@ LISTED_MAX: Final = 50
 EDITS_BYTES_MAX: Final = 1500
 NAMES_BYTES_MAX: Final = 500
 STOP_S: Final = 1.0
-DETAILS_SINCE: Final = Release(0, 6)
-
-Note: TypeAlias = Callable[[Release], Request[None] | None]
-"""Returns the request that records an event with a daemon of this release; None if that daemon cannot."""
 
 
 @record
@@ -117,11 +112,8 @@ class _Summary:
         }
         return details | {"changes": changes} | {key: value for key, value in optional.items() if value}
 
-    def note(self, daemon: Release) -> Request[None] | None:
-        if daemon >= DETAILS_SINCE:
-            return requests.history_note(self._kind, self.text(), details=self.details())
-        # A daemon of release 0.5.0 has no kind of event for a user's change.
-        return requests.history_note(EventKind.TOKEN_WRITE, self.text()) if self._author.token else None
+    def note(self) -> Request[None]:
+        return requests.history_note(self._kind, self.text(), details=self.details())
 
 
 def _services_in(changes: Sequence[Mapping[str, object]]) -> set[str]:
@@ -158,7 +150,7 @@ def audit_text(author: Author, what: str, count: int = 1, *, is_certain: bool) -
 class Audit:
     """Passes the changes to `send`, singly or as summaries."""
 
-    def __init__(self, send: Callable[[Note], Awaitable[None]], daemon_socket: str | None) -> None:
+    def __init__(self, send: Callable[[Request[None]], Awaitable[None]], daemon_socket: str | None) -> None:
         self._send_note = send
         self._daemon_socket = daemon_socket
         self._spent: Counter[tuple[str, Author]] = Counter()
@@ -195,7 +187,7 @@ class Audit:
         if summary := self._summaries.pop(key, None):
             # The log has each change in any case.
             with suppress(FileError):
-                await self._send_note(summary.note)
+                await self._send_note(summary.note())
 
     def _send_last(self) -> None:
         if not self._summaries:
@@ -203,5 +195,4 @@ class Audit:
         # The store's own connection is closing too.
         with suppress(TotemdClientError), blocking.connect(self._daemon_socket, timeout_s=STOP_S) as daemon:
             for summary in self._summaries.values():
-                if request := summary.note(release_of(daemon.welcome.version)):
-                    daemon.call(request)
+                daemon.call(summary.note())

@@ -76,9 +76,6 @@ These contents are kept so that users can restore older versions of files.
 BACKLOG_BYTES: Final = 8 * 1024 * 1024
 """If this much collects while the database is busy, bulk data should leave the journal's room to small writes."""
 
-QUICK_BYTES: Final = 128 * 1024
-"""A round may wait for a checkpoint below this size."""
-
 QUIET_S: Final = 5.0
 """Memory goes back to the system once little has changed for this long."""
 
@@ -290,7 +287,7 @@ class Disk:
 
     def close(self) -> None:
         """Flush the journaled changes to the database, then close the journal and the database."""
-        # Nothing is lost without this call, but the next start must replay the journal, which an older release cannot.
+        # Nothing is lost without this call, but the next start must replay the journal.
         self._worker.close()
         if self._is_appending and not self._announced:
             self._note_journaled()
@@ -470,14 +467,9 @@ class Disk:
         # A replay would stop at the gap.
         if self._version < self.lost_up_to:
             return False
-        if batch.is_of_a_round:
-            # An older release finds a round only in the database, so it goes there if that is quick. It also brings the
-            # first overlay, without which a replay takes all for committed.
-            assert self._in_flight is not None
-            size_bytes = self._journaled.size_bytes + self._in_flight.size_bytes
-            is_quick = size_bytes < QUICK_BYTES and not self._database_lock.locked()
-            if is_quick or not self._has_overlay:
-                return False
+        # The first round brings the first overlay, without which a replay takes all for committed.
+        if batch.is_of_a_round and not self._has_overlay:
+            return False
         self._is_appending = self._journal.begin(batch)
         return self._is_appending
 

@@ -30,7 +30,7 @@ from totemd.files.core.pending import Writer
 from totemd.files.core.rights import AUTHOR_PREFIX, TOKEN_AUTHOR, Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
-from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
+from totemd.files.core.steps import Put, SetRights, Step
 from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STATES, Mount
 from totemd.files.rescued import RESCUED
 from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE
@@ -91,7 +91,7 @@ USERS_SUBSCRIPTIONS_MAX: Final = 10_000
 """The same for all non-root users together."""
 
 READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
-"""What the hello tells clients about the file requests that not all releases have."""
+"""Listed in the hello. Release 0.6 reads this; it goes with the next release."""
 
 CLOSING_S: Final = 1.0
 """How long a question about a lost write waits for the end of the write's connection."""
@@ -401,7 +401,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
             raise FileError("no_quorum", REASONS["apart"])
         if not store.sealed:
             return f"secrets need an encrypted ring: {_ENCRYPTION_ADVICE}"
-        return store.marking_refusal
+        return ""
 
     def _may_steer(self, steps: tuple[Step, ...]) -> bool:
         if self._token is None or request_denial(self._token.name, self._token.role, "service_steer"):
@@ -427,9 +427,6 @@ class Interface(LockRequests, PastRequests, WebRequests):
             raise FileError("not_supported", f"/{PRIVATE} exists only in encrypted rings: {_ENCRYPTION_ADVICE}")
         if isinstance(step, SetRights):
             return replace(step, in_private=True)
-        if isinstance(step, MakeDirectory) and split(step.path) == (PRIVATE,):
-            # Clients of earlier versions had to create it.
-            return replace(step, may_exist=True)
         return step
 
     def _is_private(self, step: Step) -> bool:

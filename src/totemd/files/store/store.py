@@ -17,7 +17,7 @@ from totemd import __version__
 from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import CmapChanged, Event
-from totemd.client.versions import version_in
+from totemd.client.requests import Request
 from totemd.errors import BadPacket
 from totemd.files.core import VERSION_ENTRY
 from totemd.files.core.effects import (
@@ -45,12 +45,11 @@ from totemd.files.core.reads.committed import Scope
 from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.rewrites import Rewrites
 from totemd.files.core.round import REASONS
-from totemd.files.core.secrecy import marking_refusal
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.survey import Flood, Mounts, Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.core.writes.progress import UNICAST_ACK_S
-from totemd.files.store.audit import Audit, Note
+from totemd.files.store.audit import Audit
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
 from totemd.files.store.locks.presence import Presence
@@ -64,7 +63,6 @@ from totemd.ids import HASH_ONLY_SUFFIX
 from totemd.ipc.native.reserved_groups import FILES, LOCKS, SURVEY
 from totemd.measures import ConnectionUsage, LockUser, SlowOperations
 from totemd.record import replace
-from totemd.releases import release_of
 from totemd.wire.epochs import REQUESTED_MAX
 from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
@@ -108,8 +106,6 @@ class FileStore:
         self.subtrees = Subtrees(self.buffer_bytes)
         self.audit = Audit(self._send_note, socket)
         self.copies = Copies()
-        self.marking_refusal = ""
-        """Names the nodes, also absent ones, that would not withhold a secret. Empty if there are none."""
         self.sealed = False
         """Whether the ring is encrypted, not just authenticated. Writes to the root-only directory /private require
         this.
@@ -303,14 +299,13 @@ class FileStore:
 
     async def note_in_history(self, kind: str, text: str) -> None:
         """Add an event to this node's history of cluster events. Raise FileError if the daemon is unreachable."""
-        await self._send_note(lambda _: requests.history_note(kind, text))
+        await self._send_note(requests.history_note(kind, text))
 
-    async def _send_note(self, note: Note) -> None:
+    async def _send_note(self, note: Request[None]) -> None:
         if self._daemon is None:
             raise FileError("no_quorum", REASONS["apart"])
         try:
-            if request := note(release_of(self._daemon.welcome.version)):
-                await self._daemon.ask(request)
+            await self._daemon.ask(note)
         except TotemdClientError as error:
             raise FileError("no_quorum", f"cannot record the event in the cluster history: {error}") from None
 
@@ -494,7 +489,6 @@ class FileStore:
         suite = None if status.configuration is None else status.configuration.sealed
         # A hash without a cipher authenticates, but does not encrypt.
         self.sealed = suite is not None and not suite.endswith(HASH_ONLY_SUFFIX)
-        self.marking_refusal = marking_refusal(version_in(status))
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
@@ -557,12 +551,10 @@ class FileStore:
                 self.log("debug", f"node {event.member[0]} sent an invalid file replication message: {error}")
         elif isinstance(event, MembersChanged):
             members = [(member.nodeid, member.pid) for member in event.members]
-            if event.group == LOCKS:
-                self.replica.leases.set_watched(members)
-            elif event.group == SURVEY:
+            if event.group == SURVEY:
                 assert self._survey is not None
                 self._survey.set_members(members)
-            else:
+            elif event.group == FILES:
                 self._writes.reset()
                 self._nodes_changed.set()
                 self.replica.view((self.nodeid, os.getpid()), members, now)

@@ -148,7 +148,6 @@ class Thinning:
             f" UNION ALL SELECT ident, until_version {_DOOMED} AND kind = {DIRECTORY}"
             " ON CONFLICT (directory) DO UPDATE SET version = max(version, excluded.version)"
         )
-        # Older releases take a gap with an unknown reason to concern every path.
         run(f"INSERT INTO history_gaps SELECT ?, 0, max(until_ns), max(until_version) {_DOOMED}", (THINNED,))
         merged = run("SELECT max(until_ns), max(version) FROM history_gaps WHERE reason = ?", (THINNED,)).fetchone()
         run("DELETE FROM history_gaps WHERE reason = ?", (THINNED,))
