@@ -52,7 +52,7 @@ HOT: Final = (
     "node/links/{arrival,encryption,envelope,gate,knet_links,networks}.py",
     "files/core/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
     "files/store/{arguments,change_times,daemon,disk,disk_worker,journal,kernel_writes,readiness,store}.py",
-    "files/core/{kept_marks,leased_files,marks,rewrites,round_starts,secrecy}.py",
+    "files/core/{kept_marks,leased_files,marked_groups,marks,migrations,rewrites,round_starts,secrecy}.py",
     "files/core/reads/{committed,waiting}.py",
     "files/core/writes/{collecting,commits,portions,progress,removal,turns}.py",
     "files/store/{stamps,unwritten,watching}.py",

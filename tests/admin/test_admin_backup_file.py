@@ -37,8 +37,8 @@ def entry(path, kind="file", data=None, to=None):
 ENTRIES = [entry("/", "directory"), entry("/é\n", data=b"\0\xff"), entry("/link", "link", to="é\n")]
 
 
-def encoded(manifest=MANIFEST, entries=ENTRIES):
-    write_backup(out := io.BytesIO(), manifest, entries)
+def encoded(manifest=MANIFEST, entries=ENTRIES, number=2):
+    write_backup(out := io.BytesIO(), manifest, entries, number)
     return out.getvalue()
 
 
@@ -78,6 +78,17 @@ def test_a_backup_is_read_back(file):
         assert {(item.mode, item.group, item.mtime_ns) for item in backup.items} == {(0o640, "größe", 2**62 + 1)}
 
 
+@pytest.mark.parametrize("number", [1, 2])
+def test_both_formats_keep_the_attribute_secret(file, number):
+    data = encoded(entries=[*ENTRIES, replace(entry("/key", data=b"hush"), secret=True)], number=number)
+    assert data.startswith(b"totemd cluster backup %d\n" % number)
+    assert (b":secret" in data) == (number == 1)
+    file.write_bytes(data)
+    with open_backup(file) as backup:
+        assert [(item.group, item.secret) for item in backup.items] == [("größe", False)] * 3 + [("größe", True)]
+        assert backup.items[-1].read() == b"hush"
+
+
 def test_every_truncation_and_a_flipped_bit_in_every_byte_is_refused(tmp_path):
     number = int.from_bytes(GOOD, "big")
     flipped = [(number ^ 1 << 8 * at + at % 8).to_bytes(len(GOOD), "big") for at in range(len(GOOD))]
@@ -104,7 +115,7 @@ def test_a_malformed_backup_with_a_valid_checksum_never_crashes_the_reader(file,
         (b"", "is not a backup"),
         (archive("private"), "totemctl files import"),
         (gzip.compress(GOOD), "unpack it"),
-        (with_checksum(GOOD[:-32].replace(b"backup 1", b"backup 2")), "upgrade totemd"),
+        (with_checksum(GOOD[:-32].replace(b"backup 2", b"backup 3")), "written by a newer release"),
         (GOOD[:-1], "truncated or damaged"),
         (encoded(replace(MANIFEST, api_tokens="00")), "invalid API tokens"),
         (encoded(replace(MANIFEST, configuration="totem {")), "configuration is unusable"),

@@ -559,7 +559,7 @@ def test_older_versions_last_their_time_and_keep_their_order(replica, seed):
     replica.error_s = clocks.errors_s[1]
     if clocks.at_boot:
         replica.reboot()
-        replica.database._history._add_gap("away", replica.date_ns, replica.state.version)
+        replica.database._connection.add_gap("away", replica.date_ns, replica.state.version)
     replica.put(b"4")
     replica.wait(clocks.lasts_s)
     replica.error_s = 0

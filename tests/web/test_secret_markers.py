@@ -23,7 +23,6 @@ from totemd.admin.session import Session
 from totemd.client import blocking, open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.files.core.secrecy import is_marked
 from totemd.files.reserved import APPROVALS
 from totemd.ha.agents import resource
 from totemd.ha.core.model.inquiries import LogAnswer
@@ -322,7 +321,7 @@ def test_a_backup_names_what_it_lacks_and_keeps_the_attribute(site, tmp_path):
     assert "totemctl fence set" in saved[2]
     with open_backup(tmp_path / "whole") as backup:
         assert not backup.manifest.left_out
-        assert {("vault",), ("notes", "renamed")} <= {item.names for item in backup.items if is_marked(item.group)}
+        assert {("vault",), ("notes", "renamed")} <= {item.names for item in backup.items if item.secret}
 
 
 def test_a_removal_lists_every_kind_of_secret(site):

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from lonely_files import LonelyFiles
-from totemd.admin.files import space
 from totemd.cli.ctl import main
 from totemd.client import open_files
 from totemd.client._decoding import decode

@@ -273,7 +273,7 @@ def test_the_replica_set_changes_one_at_a_time(group):
 def test_a_lock_is_handed_over_while_the_first_member_is_stalled(group):
     group[3].replica.submit(Acquire("l", 1, 500), group.now, 5.0)
     group.settle()
-    group[2].replica.submit(Acquire("l", 2, 500, waits=True), group.now, 5.0)
+    group[2].replica.submit(Acquire("l", 2, 5000, waits=True), group.now, 5.0)
     group.settle(0.1)
     holder = group[3].replica.state.locks.get("l")
     group[1].stands = True

@@ -18,6 +18,7 @@ from totemd.files.core.operation_bytes import checked_operation
 from totemd.files.core.operations import Acquire, Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename
+from totemd.files.core.tree import Rights
 from totemd.files.store import conflict_copies, disk_worker, journal
 from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
@@ -96,7 +97,8 @@ class Workload:
 
     def operation(self):
         one, other = (self.random.choice(["/a", "/b", "/c", "/d/a", "/d/b"]) for _ in range(2))
-        put = Put(one, self.random.randbytes(self.random.choice([10, 900, 6000])))
+        rights = Rights(0o644, "root", self.random.choice(["root", "root:secret"]))
+        put = Put(one, self.random.randbytes(self.random.choice([10, 900, 6000])), rights=rights)
         last = self.random.choice([(), (), (Rename(one, other),), (Remove("/d", whole=True),)])
         return Change((MakeDirectory("/d", may_exist=True), put, *last))
 
@@ -144,6 +146,9 @@ class Workload:
         with patch("totemd.files.store.database.OLD_S", 0):
             await self.disk.ask(Database.tidy, 2**62)
 
+    async def migrate(self):
+        await self.disk.ask(Database.migrate)
+
     def commit(self):
         say("committed", self.stored)
         self.disk.view.commit(self.stored, self.disk.committed)
@@ -173,7 +178,7 @@ class Workload:
 
         self.disk._commit_point.sync = observed_sync
         kinds = [self.promise, self.new_epoch, self.catch_up, self.checkpoint, self.sync_commit_point, self.side_files]
-        plan = [*kinds, self.remove_many, *self.random.choices(kinds + [self.write] * 12, k=steps)]
+        plan = [*kinds, self.remove_many, self.migrate, *self.random.choices(kinds + [self.write] * 12, k=steps)]
         self.random.shuffle(plan)
         with trio.fail_after(100):
             async with trio.open_nursery() as nursery:

@@ -1,7 +1,6 @@
 """A replica's database: writes are durable and atomic, and corrupt data is reported instead of served."""
 
 import shutil
-import sqlite3
 from pathlib import Path
 
 import pytest
@@ -158,15 +157,6 @@ def test_a_second_store_cannot_open_the_database(tmp_path):
     with pytest.raises(MachineError, match="in use by another totemd-files"):
         Database(tmp_path / "files.sqlite")
     first.close()
-
-
-def test_a_later_format_is_not_touched(tmp_path):
-    Database(tmp_path / "files.sqlite").close()
-    with sqlite3.connect(tmp_path / "files.sqlite") as connection:
-        connection.execute("UPDATE facts SET value = CAST('99' AS BLOB) WHERE name = 'format'")
-    connection.close()
-    with pytest.raises(MachineError, match="format 99"):
-        Database(tmp_path / "files.sqlite")
 
 
 def test_older_versions_are_kept_for_a_time(tmp_path, monkeypatch):

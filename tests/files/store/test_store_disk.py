@@ -3,9 +3,10 @@
 import errno
 import os
 import shutil
+import sqlite3
 import threading
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from resource import RUSAGE_THREAD, getrusage
 from types import SimpleNamespace
 from zlib import crc32
@@ -297,10 +298,10 @@ def test_a_replica_with_format_2_digests_is_migrated(tmp_path, monkeypatch):
             return await images(writer, directory, 0), set(writer.state.tree.entries())
 
     with monkeypatch.context() as before:
-        before.setattr(database, "FORMAT", 2)
-        before.setattr(database, "_TABLES", database._TABLES.replace("'3'", "'2'"))
         before.setattr(Entry, "digest", lambda entry: entry.version)
         image, wanted = trio.run(write, tmp_path / "a")
+    with closing(sqlite3.connect(image / "files.sqlite", isolation_level=None)) as connection:
+        connection.execute("UPDATE facts SET value = CAST('2' AS BLOB) WHERE name = 'format'")
     assert set(loaded(image).state.tree.entries()) == wanted
     image, wanted = trio.run(write, image)
     assert set(loaded(image).state.tree.entries()) == wanted
@@ -480,7 +481,6 @@ def test_a_replay_applies_each_operation_by_its_own_rules(tmp_path):
 
 @pytest.mark.parametrize("is_announced", [True, False])
 def test_a_stop_during_a_journal_write_leaves_nothing_to_replay(tmp_path, monkeypatch, is_announced):
-    """FIL-46: the previous release would take that record for damage."""
     # The stop comes before the end of the write is noticed.
     monkeypatch.setattr(Disk, "_on_journal_write", lambda _: None)
     if not is_announced:

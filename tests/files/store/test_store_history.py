@@ -91,17 +91,6 @@ def test_the_removal_of_a_large_tree_is_kept_whole(state):
     assert (waiting.dropped, len(waiting.changes[0].replaced)) == (None, 101)
 
 
-def test_a_database_without_the_tables_opens_on_a_full_disk(tmp_path, database, state):
-    database._connection.execute(f"PRAGMA max_page_count = {database._query_int('PRAGMA page_count')}")
-    database.load(bytes(16))
-    waiting = applied(state, (1, Put("a", b"")))
-    with pytest.raises(OSError, match="full"):
-        database.write(waiting, 0)
-    database._connection.execute("PRAGMA max_page_count = 1000000")
-    database.write(waiting, 0)
-    assert [one.name for one in database.history(0, 0, 10, 2).entries] == [""]
-
-
 def ctimes(lonely):
     with open_files(lonely.socket) as files:
         return {one.path: one.ctime_ns for one in (files.stat("/"), *files.list())}

@@ -3,10 +3,12 @@
 import ctypes
 import os
 from random import Random
+from types import SimpleNamespace
 
 import msgpack
 import pytest
 
+from totemd.errors import MachineError
 from totemd.files.core.effects import OperationRecord, Promise
 from totemd.files.core.rules import FIRST_RULES, NEWEST_RULES
 from totemd.files.core.state import DIGEST_BYTES
@@ -15,6 +17,7 @@ from totemd.files.store.journal import Batch, EpochStart, Journal, batch_from
 
 BLOCK = 4096
 HEADER = 24
+DIGEST = bytes(range(DIGEST_BYTES))
 PART = 6 * BLOCK
 
 
@@ -74,7 +77,7 @@ def batch_of(version, size=BLOCK):
     """Return a batch whose record has exactly this size."""
 
     def carrying(length):
-        return Batch(version, 5, b"digest", (OperationRecord(b"life", 1, 5, b"x" * length),))
+        return Batch(version, 5, DIGEST, (OperationRecord(b"life", 1, 5, b"x" * length),))
 
     overhead = HEADER + sum(map(len, carrying(size).encode())) - size
     return carrying(size - overhead)
@@ -125,8 +128,8 @@ def test_without_a_checkpoint_the_second_file_grows_to_twice_its_size_and_is_cut
 
 
 def test_only_later_promises_and_epochs_are_replayed(disk):
-    promise = Batch(3, 5, b"digest", (), Promise(8, b"store"))
-    start = Batch(3, 6, b"digest", (EpochStart(8, {"item": b"value"}),))
+    promise = Batch(3, 5, DIGEST, (), Promise(8, b"store"))
+    start = Batch(3, 6, DIGEST, (EpochStart(8, {"item": b"value"}),))
     for batch in (promise, start):
         assert disk.append(batch)
         disk.restart()
@@ -136,18 +139,26 @@ def test_only_later_promises_and_epochs_are_replayed(disk):
 
 
 @pytest.mark.parametrize("start", [(), (EpochStart(8, {"item": b"value"}),)])
-def test_a_record_keeps_the_rules_of_each_operation_and_unknown_ones_match_no_state(start):
+def test_a_record_keeps_the_rules_of_each_operation(start):
     """FIL-46."""
-    digest = bytes(range(DIGEST_BYTES))
 
     def written(*rules):
-        return Batch(3, 5, digest, (*start, *[OperationRecord(b"life", 1, 5, b"x", one) for one in rules]))
+        return Batch(3, 5, DIGEST, (*start, *[OperationRecord(b"life", 1, 5, b"x", one) for one in rules]))
 
     for batch in written(FIRST_RULES), written(NEWEST_RULES), written(FIRST_RULES, NEWEST_RULES):
         assert batch_from(b"".join(batch.encode())) == batch
-    assert len(batch_from(b"".join(written(FIRST_RULES, NEWEST_RULES + 1).encode())).digest) > DIGEST_BYTES
-    # An older release must find the plain digest.
-    assert msgpack.packb(digest) in b"".join(written(FIRST_RULES).encode())
+
+
+def test_a_record_without_rules_has_the_first():
+    found = batch_from(msgpack.packb([3, 5, DIGEST, [[b"life", 1, 5, b"x"]]]))
+    assert found == Batch(3, 5, DIGEST, (OperationRecord(b"life", 1, 5, b"x", FIRST_RULES),))
+
+
+@pytest.mark.parametrize("fields", [{"before": 3}, [3, 5], [3, 5, DIGEST, [[1, 2, 3]]], [3, 5, DIGEST + b"\0", []]])
+def test_an_intact_record_of_an_unknown_layout_is_from_a_newer_release(disk, fields):
+    disk.append(SimpleNamespace(encode=lambda: (msgpack.packb(fields), b"")))
+    with pytest.raises(MachineError, match="written by a newer release"):
+        disk.journal.batches(0, 0)
 
 
 def test_preallocation_keeps_the_records_and_the_files_are_private(disk, monkeypatch):

@@ -59,4 +59,4 @@ def test_marks_are_kept_and_a_replay_agrees(change, group):
     state.version = 1
     state.apply(b"life", 1, 0, Change((Put("/f", b"", rights=Rights(0o640, "root", "staff:secret")),)))
     state.apply(b"life", 2, 0, applied)
-    assert state.tree.at("/f").group == group
+    assert state.tree.at("/f").marked_group() == group

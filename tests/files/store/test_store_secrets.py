@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 from random import Random
 
 import pytest
+import trio
 
 from lonely_files import LonelyFiles
 from markers import slow
@@ -21,6 +22,7 @@ from totemd.files.core.rights import Caller
 from totemd.files.erasures import Erasure
 from totemd.files.reserved import ERASURES, SECRET_LABEL
 from totemd.files.store import interface
+from totemd.files.store.database import Database
 from totemd.files.store.secrets.eraser import Eraser
 
 pytestmark = pytest.mark.realtime
@@ -29,9 +31,11 @@ ADMIN = {"name": "ci", "role": "admin", "state": "valid", "created": 1, "expires
 MARKER = b"marker-7c1e"
 
 
-@pytest.fixture
-def lonely(tmp_path, monkeypatch):
+@pytest.fixture(params=["format 3", "format 4"])
+def lonely(tmp_path, monkeypatch, request):
     with LonelyFiles(tmp_path, sealed=True) as lonely:
+        if request.param == "format 4":
+            trio.from_thread.run(lonely.store.disk.ask, Database.migrate, trio_token=lonely._token)
         lonely.daemon.on("authenticate", ADMIN)
         lonely.daemon.on("history_note", {})
         monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(lonely.socket))
@@ -89,8 +93,8 @@ def test_what_an_older_release_has_stored_is_secret_without_a_command(lonely, fi
     files.put("/crlf", SECRET_LABEL.replace(b"\n", b"\r\n") + MARKER)
     files.put("/bom", BOM_UTF8 + SECRET_LABEL + MARKER)
     lonely.stop()
-    with closing(sqlite3.connect(lonely.directory / "state/files.sqlite")) as database:
-        database.execute("DROP TABLE IF EXISTS secret_paths")
+    with closing(sqlite3.connect(lonely.directory / "state/files.sqlite")) as database, database:
+        database.execute("DELETE FROM secret_paths")
     lonely.start()
     assert set(seen_by_token(lonely).split()) == {b"public1", b"public2"}
     files.put("/bom", MARKER + b" without the line")

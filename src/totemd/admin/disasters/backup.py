@@ -7,7 +7,8 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Annotated, Final
 
-from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
+from totemd.admin.disasters import migrations
+from totemd.admin.disasters.backup_file import FORMAT, FORMAT_SINCE, Manifest, SavedNode, write_backup
 from totemd.admin.disasters.saved_payloads import saved_records
 from totemd.admin.errors import CommandError
 from totemd.admin.files.secret_files import about_withheld, holds_secret, withheld_paths
@@ -21,6 +22,7 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused, Undecided
 from totemd.client.records import as_map
 from totemd.client.requests import Request
+from totemd.client.versions import cluster_version
 from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
 from totemd.errors import ConfigError, MachineError
@@ -103,6 +105,8 @@ class Snapshot:
             )
         if status["damaged"]:
             caveat = "this node's replica is damaged"
+        # Asked after the export of the tokens, whose format follows the same commit.
+        self._format = FORMAT if cluster_version(daemon).is_committed(FORMAT_SINCE) else migrations.FORMAT
         self._count = int(status["entries"])
         limits = Limits(**status["limits"])
         self.manifest = replace(
@@ -129,7 +133,7 @@ class Snapshot:
             yield from saved_records(owners)
 
         manifest = self.manifest
-        write_backup(out, manifest, saved())
+        write_backup(out, manifest, saved(), self._format)
         tokens = sum(not token.revoked for token in decode_any_table(bytes.fromhex(manifest.api_tokens)).tokens)
         has_key = value_of(parse(manifest.configuration, "corosync.conf"), "totem", "key") is not None
         return Saved(manifest, count, size, services, private, tokens, has_key, has_devices)

@@ -1,6 +1,6 @@
 """The format of a cluster backup (docs/disasters.md).
 
-    the line "totemd cluster backup 1"
+    the line "totemd cluster backup 2"
     u32 length, and the manifest as JSON
     for each entry of the shared files: `_ENTRY`, then path, owner, group and content
     the SHA-256 of everything before it
@@ -18,6 +18,7 @@ from pathlib import Path
 from struct import Struct
 from typing import IO, Final
 
+from totemd.admin.disasters import migrations
 from totemd.admin.disasters.capacity import ENTRIES_MAX
 from totemd.admin.errors import CommandError
 from totemd.admin.files.sources import Item, open_seekable
@@ -27,23 +28,25 @@ from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import BadPacket, OperatorError, printable
 from totemd.files.core.entry import MODE_MAX
 from totemd.files.core.operations import NUMBER_MAX
-from totemd.files.core.secrecy import stored_group
 from totemd.files.core.state import LIMITS_MAX
 from totemd.files.core.tree import Limits
 from totemd.host.paths import path_is_file
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.releases import Release
 from totemd.services.token_migrations import decode_any_table
 from totemd.wire.epochs import REQUESTED_MAX
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+FORMAT_SINCE: Final = Release(0, 7)
+"""Backups have FORMAT once the cluster version is committed at this release."""
 MAGIC: Final = b"totemd cluster backup "
 MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024
 
 _FIRST_LINE: Final = re.compile(re.escape(MAGIC) + rb"([1-9][0-9]{0,8})\n")
 _LENGTH: Final = Struct("<I")
-# Kind, mode, modification time, and the lengths of path, owner, group and content.
-_ENTRY: Final = Struct("<BHQHHHI")
+# Kind, mode, modification time, the lengths of path, owner, group and content, and the attribute "secret".
+_ENTRY: Final = Struct("<BHQHHHI?")
 _CHECKSUM_BYTES: Final = 32
 _CHUNK_BYTES: Final = 1024 * 1024
 
@@ -104,8 +107,8 @@ class Backup:
     checksum: bytes
 
 
-def write_backup(out: IO[bytes], manifest: Manifest, entries: Iterable[FileEntry]) -> None:
-    """Write a backup of `entries`, which must have their contents."""
+def write_backup(out: IO[bytes], manifest: Manifest, entries: Iterable[FileEntry], number: int = FORMAT) -> None:
+    """Write a backup of `entries`, which must have their contents. `number` is the format."""
     checksum = hashlib.sha256()
 
     def write(data: bytes) -> None:
@@ -113,13 +116,17 @@ def write_backup(out: IO[bytes], manifest: Manifest, entries: Iterable[FileEntry
         out.write(data)
 
     document = encode(manifest).rstrip()
-    write(b"%s%d\n%s%s" % (MAGIC, FORMAT, _LENGTH.pack(len(document)), document))
+    write(b"%s%d\n%s%s" % (MAGIC, number, _LENGTH.pack(len(document)), document))
     for entry in entries:
-        content = entry.data or (entry.to or "").encode()
-        group = stored_group(entry.group, entry.secret)
-        parts = entry.path.encode(), entry.owner.encode(), group.encode(), content
-        write(b"".join((_ENTRY.pack(KINDS[entry.kind], entry.mode, entry.mtime_ns, *map(len, parts)), *parts)))
+        write(_encode_entry(entry) if number == FORMAT else migrations.encode_entry(entry))
     out.write(checksum.digest())
+
+
+def _encode_entry(entry: FileEntry) -> bytes:
+    content = entry.data or (entry.to or "").encode()
+    parts = entry.path.encode(), entry.owner.encode(), entry.group.encode(), content
+    head = _ENTRY.pack(KINDS[entry.kind], entry.mode, entry.mtime_ns, *map(len, parts), entry.secret)
+    return b"".join((head, *parts))
 
 
 def is_backup(path: Path) -> bool:
@@ -140,9 +147,11 @@ def open_backup(path: Path) -> Iterator[Backup]:
                 f"{path} is not a backup of `totemctl cluster backup`. If it is compressed or encrypted, unpack it "
                 "first. For an archive of `totemctl files backup`, create a cluster and run `totemctl files import`"
             )
-        if int(first[1]) != FORMAT:
+        number = int(first[1])
+        if number > FORMAT:
             raise CommandError(
-                f"{path} has backup format {int(first[1])}, but this totemd reads only format {FORMAT}: upgrade totemd"
+                f"{path} was written by a newer release of totemd: it has backup format {number}, "
+                f"and this release reads up to format {FORMAT}. To restore it, upgrade totemd"
             )
         end = file.seek(0, os.SEEK_END) - _CHECKSUM_BYTES
         checksum = _checksum(file, end)
@@ -151,7 +160,10 @@ def open_backup(path: Path) -> Iterator[Backup]:
         file.seek(first.end())
         try:
             manifest = _read_manifest(file, end)
-            items = list(_read_items(file, end, ENTRIES_MAX))
+            if number == FORMAT:
+                items = list(_read_items(file, end, ENTRIES_MAX, _ENTRY))
+            else:
+                items = list(map(migrations.upgraded_item, _read_items(file, end, ENTRIES_MAX, migrations.ENTRY)))
         except (OperatorError, UnicodeError) as error:
             raise CommandError(f"{path} is malformed: {printable(str(error))}; use another backup") from None
         yield Backup(manifest, items, checksum)
@@ -178,19 +190,19 @@ def _read_manifest(file: IO[bytes], end: int) -> Manifest:
     return decode(Manifest, _read(file, size, end))
 
 
-def _read_items(file: IO[bytes], end: int, count_max: int) -> Iterator[Item]:
+def _read_items(file: IO[bytes], end: int, count_max: int, head: Struct) -> Iterator[Item]:
     offset, descriptor = file.tell(), file.fileno()
     for _ in range(count_max + 1):
         if offset == end:
             return
-        kind, mode, mtime_ns, path_size, owner_size, group_size, size = _ENTRY.unpack(_read(file, _ENTRY.size, end))
+        kind, mode, mtime_ns, path_size, owner_size, group_size, size, *flags = head.unpack(_read(file, head.size, end))
         texts = _read(file, path_size + owner_size + group_size, end)
         path, owner, group = texts[:path_size], texts[path_size:][:owner_size], texts[path_size + owner_size :]
-        start = offset + _ENTRY.size + len(texts)
+        start = offset + head.size + len(texts)
         offset = file.seek(start + size)
         if kind not in KINDS.values() or mode > MODE_MAX or mtime_ns > NUMBER_MAX or path[:1] != b"/" or offset > end:
             raise OperatorError(f"the entry {path.decode()} is invalid")
         names = tuple(path.decode().split("/")[1:]) if path != b"/" else ()
         read = partial(os.pread, descriptor, size, start)
-        yield Item(names, kind, mode, owner.decode(), group.decode(), mtime_ns, size, read)
+        yield Item(names, kind, mode, owner.decode(), group.decode(), mtime_ns, size, read, secret=any(flags))
     raise OperatorError(f"it has more than {count_max} entries")

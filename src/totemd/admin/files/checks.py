@@ -9,6 +9,7 @@ from totemd.client import FileEntry
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, check_length, check_name, is_safe_link, size_of, split
 from totemd.files.core.errors import FileError
+from totemd.files.core.marked_groups import marked_group
 from totemd.files.core.operations import NAME_MAX
 from totemd.record import record
 
@@ -54,7 +55,9 @@ def _problems(items: Sequence[Item], path: str, file_bytes: int) -> Iterator[str
             yield f"{name} points outside the shared files: only relative links that stay inside are supported"
         elif item.kind == FILE and item.size > file_bytes:
             yield f"{name} has {item.size} bytes, but the limit per file is {file_bytes}"
-        elif not all(_is_text(one) and len(one) <= NAME_MAX for one in (item.owner, item.group)):
+        elif not all(
+            _is_text(one) and len(one) <= NAME_MAX for one in (item.owner, marked_group(item.group, item.secret))
+        ):
             yield f"{name} has an invalid owner or group: expected 1 to {NAME_MAX} characters of UTF-8"
         elif kinds.get(item.names[:-1], DIRECTORY) != DIRECTORY:
             yield f"{name} has a parent that is not a directory"

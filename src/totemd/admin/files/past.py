@@ -22,7 +22,6 @@ from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap, PastEntry, PastPart
 from totemd.files.core.entry import ROOT
 from totemd.files.core.retention import AWAY, PRUNED, THINNED, UNRECORDED
-from totemd.files.core.secrecy import stored_group
 from totemd.ha.core.model.paths import is_runtime_state
 from totemd.host.web.settings import is_web_access
 from totemd.record import record, replace
@@ -52,6 +51,7 @@ class Past:
     # A restore does not need to rewrite such a file.
     content_in: int = 0
     """The id (like an inode number) of a current file whose content equals this old version's; 0 if unknown."""
+    secret: bool = False
 
 
 class PastTree:
@@ -182,8 +182,7 @@ class PastTree:
             read = partial(self._old_content, image)
             is_same = image.ident in self._current and self._current[image.ident][0].version == image.same_as
             content_in = image.ident if is_same else 0
-        group = stored_group(image.group, image.secret)
-        return Past(image.kind, image.mode, image.owner, group, image.mtime_ns, read, content_in)
+        return Past(image.kind, image.mode, image.owner, image.group, image.mtime_ns, read, content_in, image.secret)
 
     def _old_content(self, entry: PastEntry) -> bytes:
         """Fetch the content of an old version of a file from this node's history of file changes.
@@ -213,8 +212,7 @@ class PastTree:
             if gap is None or _is_skipped(old.path) or (old.path in self.then and old.path not in self.uncertain):
                 continue
             read = partial(self._files.old_content, old.path, old.version)
-            group = stored_group(old.group, old.secret)
-            self.then[old.path] = Past(old.kind, old.mode, old.owner, group, old.mtime_ns, read)
+            self.then[old.path] = Past(old.kind, old.mode, old.owner, old.group, old.mtime_ns, read, secret=old.secret)
             self.uncertain[old.path] = gap
 
     def _repair(self) -> None:

@@ -24,7 +24,6 @@ from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.rights import public_path
-from totemd.files.core.secrecy import plain_group
 from totemd.firewall.shared import ENABLED, REPORTS
 from totemd.firewall.shared import ROOT as FIREWALL
 from totemd.ha.core.model.paths import is_runtime_state
@@ -181,7 +180,7 @@ class _Plan:
             is_same = self._has_content(now, data)
         mtime_ns = None if path in self._differing else past.mtime_ns
         if now is not None and is_same:
-            rights_match = (now.mode, now.owner, now.group) == (past.mode, past.owner, plain_group(past.group))
+            rights_match = (now.mode, now.owner, now.group) == (past.mode, past.owner, past.group)
             if rights_match and (mtime_ns is None or (mtime_ns == now.mtime_ns and path not in self._touched)):
                 return
             self._same_content.add(path)
@@ -192,7 +191,7 @@ class _Plan:
         rights = past.mode, past.owner, past.group
         if is_same and now is not None and now.kind == "link":
             data = current_content(self._files, now)
-        self.wanted[path] = Item(names, KINDS[past.kind], *rights, mtime_ns, size, constant(data))
+        self.wanted[path] = Item(names, KINDS[past.kind], *rights, mtime_ns, size, constant(data), secret=past.secret)
 
     def _has_content(self, entry: FileEntry, data: bytes) -> bool:
         with suppress(Refused):

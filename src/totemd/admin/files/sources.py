@@ -20,8 +20,8 @@ from typing import BinaryIO, Final
 from totemd.admin.errors import CommandError
 from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
+from totemd.files.core.marked_groups import is_marked, plain_group
 from totemd.files.core.operations import NUMBER_MAX
-from totemd.files.core.secrecy import stored_group
 from totemd.host.paths import path_exists, path_is_dir
 from totemd.host.portability import anonymous_file
 from totemd.record import record
@@ -55,6 +55,7 @@ class Item:
     """A message saying why this file's mode, time or owner cannot be preserved in the upload, or "" if they can."""
     comment: str = ""
     """The comment in a tar archive's extended header."""
+    secret: bool = False
 
 
 @contextmanager
@@ -207,15 +208,16 @@ def _read_archive(archive: tarfile.TarFile) -> Iterator[Item]:
         sizes[names] = size
         comment = member.pax_headers.get("comment", "")
         group = member.gname or "root"
-        if comment == SECRET_COMMENT:
-            group = stored_group(group, True)
-        rights = member.mode & MODE_MAX, member.uname or "root", group
+        secret = comment == SECRET_COMMENT or is_marked(group)
+        rights = member.mode & MODE_MAX, member.uname or "root", plain_group(group)
         # An owner that the archive names is kept, whatever its number is.
         unnamed = [
             (number, "root") for number, name in ((member.uid, member.uname), (member.gid, member.gname)) if not name
         ]
         unsupported = _unsupported(member.mode & 0o7777, member.mtime, *unnamed)
-        yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member), unsupported, comment)
+        yield Item(
+            names, kind, *rights, _mtime_ns(member), size, _reader(archive, member), unsupported, comment, secret
+        )
 
 
 def _names_in(path: str) -> tuple[str, ...]:

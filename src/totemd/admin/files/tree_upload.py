@@ -19,7 +19,6 @@ from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
-from totemd.files.core.secrecy import stored_group
 from totemd.ha.core.model.paths import is_runtime_state
 from totemd.record import replace
 
@@ -130,7 +129,7 @@ class _TreeUpload:
         for place, entry in self._present.items():
             # The store cannot know what a staged entry is going to replace.
             if entry.secret and place in wanted:
-                wanted[place] = replace(wanted[place], group=stored_group(wanted[place].group, True))
+                wanted[place] = replace(wanted[place], secret=True)
         # A lease's holder would not create its file again, so the upload leaves these paths alone.
         self._leased = _leased_paths(self._present)
         self._prefix = staging.prefix_for(self._top_level)

@@ -8,8 +8,8 @@ from totemd.admin.progress import Progress
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE
+from totemd.files.core.marked_groups import marked_group
 from totemd.files.core.operations import STEPS_MAX
-from totemd.files.core.secrecy import is_marked
 from totemd.files.reserved import QUOTAS
 from totemd.record import record
 
@@ -113,8 +113,8 @@ class Uploader:
 
     def _rights(self, item: Item) -> Step:
         if self.is_root:
-            return {"mode": item.mode, "owner": item.owner, "group": item.group}
-        if is_marked(item.group):
+            return {"mode": item.mode, "owner": item.owner, "group": marked_group(item.group, item.secret)}
+        if item.secret:
             return {"mode": item.mode, "secret": True}
         return {"mode": item.mode}
 

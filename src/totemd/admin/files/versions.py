@@ -15,7 +15,7 @@ from totemd.client import FileEntry, Files, OldVersion
 from totemd.client import files as requests
 from totemd.client.errors import Refused
 from totemd.errors import printable
-from totemd.files.core.secrecy import stored_group
+from totemd.files.core.marked_groups import marked_group
 from totemd.record import record
 
 DIFF_LINES_MAX: Final = 2000
@@ -164,4 +164,4 @@ def restore_file(session: Session, path: FilePath, version: Version, if_version:
 
 
 def _rights(old: OldVersion) -> dict[str, object]:
-    return {"path": old.path, "mode": old.mode, "owner": old.owner, "group": stored_group(old.group, old.secret)}
+    return {"path": old.path, "mode": old.mode, "owner": old.owner, "group": marked_group(old.group, old.secret)}

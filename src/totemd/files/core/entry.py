@@ -9,6 +9,7 @@ from zlib import crc32
 
 from totemd.errors import BadPacket
 from totemd.files.core.errors import FileError
+from totemd.files.core.marked_groups import is_marked, marked_group, plain_group
 from totemd.packed import pack
 from totemd.record import record
 
@@ -65,6 +66,12 @@ class Entry:
     group: str
     data: bytes = b""
     """A file's content, or a link's target."""
+    secret: bool = False
+    """The attribute "secret". An entry can also be secret for other reasons: ask `secrecy.is_secret`."""
+
+    def marked_group(self) -> str:
+        """Return the group and the attribute "secret" as steps name them."""
+        return marked_group(self.group, self.secret)
 
     def digest(self) -> int:
         """Return a 64-bit hash of the metadata and content of this file, directory or symbolic link."""
@@ -74,7 +81,7 @@ class Entry:
         return int.from_bytes(blake2b(_pack(self, content), digest_size=8).digest(), "big")
 
     def encode(self) -> bytes:
-        """Serialize this file, directory or symbolic link, for other replicas and the disk."""
+        """Serialize this file, directory or symbolic link, for other replicas."""
         return _pack(self, self.data)
 
 
@@ -89,7 +96,7 @@ def _pack(entry: Entry, data: bytes) -> bytes:
             entry.mtime_ns,
             entry.mode,
             entry.owner,
-            entry.group,
+            entry.marked_group(),
             data,
         ]
     )
@@ -100,10 +107,16 @@ _TYPES: Final = [int, int, str, int, int, int, int, str, str, bytes]
 
 
 def entry_from(fields: object) -> Entry:
-    """Build the `Entry` of a file, directory or symbolic link from `fields`, a decoded msgpack list.
+    """Build an entry from the decoded result of `Entry.encode`. Raise BadPacket if it is invalid."""
+    entry = checked_entry(fields, False)
+    if not is_marked(entry.group):
+        return entry
+    assert isinstance(fields, list)
+    return checked_entry([*fields[:-2], plain_group(entry.group), entry.data], True)
 
-    Raise BadPacket if the fields are invalid.
-    """
+
+def checked_entry(fields: object, secret: bool) -> Entry:
+    """Build an entry from the list of its other fields. Raise BadPacket if they are invalid."""
     # Pattern matching would take three times as long, and there may be a million entries.
     if type(fields) is not list or list(map(type, fields)) != _TYPES:
         raise BadPacket("files entry", text="the file entry has the wrong number or types of fields")
@@ -122,7 +135,7 @@ def entry_from(fields: object) -> Entry:
             raise BadPacket("files entry", str(error)) from None
     # Sharing the objects that most entries have in common saves a sixth of the memory.
     version = ident if version == ident else version
-    return Entry(ident, parent, name, kind, version, mtime_ns, _MODES[mode], intern(owner), intern(group), data)
+    return Entry(ident, parent, name, kind, version, mtime_ns, _MODES[mode], intern(owner), intern(group), data, secret)
 
 
 def check_name(name: str) -> None:

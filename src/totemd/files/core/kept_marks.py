@@ -7,10 +7,10 @@ from typing import Final
 
 from totemd.files.core.entry import LINK, ROOT, Entry
 from totemd.files.core.errors import FileError
+from totemd.files.core.marked_groups import MARK, is_marked, marked_group, plain_group
 from totemd.files.core.operation_bytes import checked_operation
 from totemd.files.core.operations import GROUPS_MAX, NAME_MAX, Change, Operation
 from totemd.files.core.rights import Caller
-from totemd.files.core.secrecy import MARK, is_marked, stored_group
 from totemd.files.core.steps import Rename, SetRights
 from totemd.files.core.tree import Tree
 
@@ -48,8 +48,8 @@ def _may_drop_mark(change: Change) -> bool:
 
 
 def fitting_group(group: str, secret: bool) -> str:
-    """Like `stored_group`, but raise FileError if the result is too long."""
-    stored = stored_group(group, secret)
+    """Like `marked_group`, but raise FileError if the result is too long."""
+    stored = marked_group(group, secret)
     if len(stored) > NAME_MAX:
         raise FileError("invalid", f"the group of a secret has at most {NAME_MAX - len(MARK)} characters")
     return stored
@@ -59,10 +59,10 @@ def group_after(tree: Tree, step: SetRights, caller: Caller) -> str | None:
     """Return the group that a step stores, if any."""
     if step.group is None or KEEPS_MARKS not in caller.groups:
         return step.group
-    present = tree.at(step.target).group
+    present = tree.at(step.target)
     if KEEPS_GROUPS in caller.groups:
-        return fitting_group(present, is_marked(step.group))
-    return fitting_group(step.group, is_marked(step.group) or is_marked(present))
+        return fitting_group(present.group, is_marked(step.group))
+    return fitting_group(plain_group(step.group), is_marked(step.group) or present.secret)
 
 
 def rename(tree: Tree, step: Rename, caller: Caller, version: int, time_ns: int) -> Entry:
@@ -78,7 +78,7 @@ def rename(tree: Tree, step: Rename, caller: Caller, version: int, time_ns: int)
 
 def _is_under_mark(tree: Tree, entry: Entry | None) -> bool:
     while entry is not None and entry.ident != ROOT:
-        if is_marked(entry.group):
+        if entry.secret:
             return True
         entry = tree.get(entry.parent)
     return False

@@ -7,7 +7,7 @@ from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, PRIVATE, ROOT, Entry, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.secrecy import plain_group
+from totemd.files.core.marked_groups import plain_group
 from totemd.files.core.steps import (
     CheckLock,
     CheckVersion,
@@ -65,7 +65,9 @@ def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
     """Return whether the caller has the `wanted` permissions on an entry."""
     if caller.is_root:
         return True
-    shift = 6 if caller.user == entry.owner else 3 if entry.group in caller.groups else 0
+    # A caller has the marked form of each group too, as far as it fits. All replicas must agree where it does not.
+    group = entry.marked_group() if isinstance(entry, Entry) else entry.group
+    shift = 6 if caller.user == entry.owner else 3 if group in caller.groups else 0
     return entry.mode >> shift & wanted == wanted
 
 
@@ -166,7 +168,7 @@ def allowed(caller: Caller, tree: TreeQueries, step: Step) -> Step:
             check_ancestors(caller, tree, found)
             if step.owner is not None and step.owner != found.owner:
                 raise FileError("access", "only root can change the owner of a file")
-            if step.group is not None and step.group not in (*caller.groups, found.group):
+            if step.group is not None and step.group not in (*caller.groups, found.marked_group()):
                 group = plain_group(step.group)
                 raise FileError("access", f"cannot change the file's group: user {caller.user} is not in group {group}")
             if caller.user != found.owner:

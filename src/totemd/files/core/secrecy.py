@@ -1,47 +1,14 @@
-"""Decides which shared files are secret ([FIL-39]).
-
-The attribute is stored as a suffix of the entry's group, which no real group has. Clients see the plain group and the
-field `secret`.
-"""
-
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from typing import Final
+"""Decides which shared files are secret ([FIL-39])."""
 
 from totemd.files.core.entry import DIRECTORY, LINK, PRIVATE, ROOT, Entry
+from totemd.files.core.migrations import has_label
 from totemd.files.core.tree import TreeQueries
-from totemd.files.reserved import AGENTS, FENCE_SECRETS, SECRET_LABEL
-
-MARK: Final = ":secret"
-
-_LABEL: Final = SECRET_LABEL.rstrip()
-_LABEL_AFTER_BOM: Final = BOM_UTF8 + _LABEL
-_LABEL_UTF16_LE: Final = BOM_UTF16_LE + _LABEL.decode().encode("utf-16-le")
-_LABEL_UTF16_BE: Final = BOM_UTF16_BE + _LABEL.decode().encode("utf-16-be")
-
-
-def is_marked(group: str) -> bool:
-    """Return whether a stored group carries the attribute."""
-    return group.endswith(MARK)
-
-
-def plain_group(group: str) -> str:
-    """Return the name in a stored group."""
-    return group.removesuffix(MARK)
-
-
-def stored_group(group: str, secret: bool) -> str:
-    """Return the group as replicas and backups store it."""
-    return plain_group(group) + (MARK if secret else "")
-
-
-def has_label(data: bytes) -> bool:
-    """Return whether `data` has the first line of older releases' secrets, however an editor has saved it."""
-    return data.startswith((_LABEL, _LABEL_AFTER_BOM, _LABEL_UTF16_LE, _LABEL_UTF16_BE))
+from totemd.files.reserved import AGENTS, FENCE_SECRETS
 
 
 def is_secret_at(top: str, kind: int, mode: int, owner: str, group: str) -> bool:
-    """Return whether an entry at or below the top-level path `top` is secret, whatever its directory and content."""
-    if is_marked(group) or top == FENCE_SECRETS:
+    """Return whether an entry at or below the top-level path `top` is secret by its place and rights."""
+    if top == FENCE_SECRETS:
         return True
     if top != AGENTS or owner != "root":
         return False
@@ -74,7 +41,9 @@ class Secrecy:
                 directory = self._tree.get(entry.parent)
                 self._directories[entry.parent] = ("", True) if directory is None else self._judge(directory)
             top, inherits = self._directories[entry.parent]
-        return top, inherits or is_secret_at(top, entry.kind, entry.mode, entry.owner, entry.group)
+        if inherits or entry.secret:
+            return top, True
+        return top, is_secret_at(top, entry.kind, entry.mode, entry.owner, entry.group)
 
 
 def is_secret(tree: TreeQueries, entry: Entry) -> bool:

@@ -26,6 +26,7 @@ from totemd.files.core.entry import (
     split,
 )
 from totemd.files.core.errors import FileError
+from totemd.files.core.marked_groups import is_marked, plain_group
 from totemd.files.core.totals import Totals
 from totemd.files.core.writes.removal import Listing, Removal
 from totemd.record import record
@@ -758,9 +759,9 @@ class Tree(TreeQueries):
             wanted = Rights(
                 found.mode if mode is None else mode & MODE_MAX,
                 found.owner if owner is None else owner,
-                found.group if group is None else group,
+                found.marked_group() if group is None else group,
             )
-            if wanted != Rights(found.mode, found.owner, found.group):
+            if wanted != Rights(found.mode, found.owner, found.marked_group()):
                 raise FileError("access", f"/{PRIVATE} must keep mode 700 and owner root")
         return self._change(found, version, mode=mode, owner=owner, group=group, mtime_ns=mtime_ns)
 
@@ -788,8 +789,9 @@ class Tree(TreeQueries):
             entry.mtime_ns if mtime_ns is None else mtime_ns,
             entry.mode if mode is None else mode & MODE_MAX,
             entry.owner if owner is None else owner,
-            entry.group if group is None else group,
+            entry.group if group is None else plain_group(group),
             entry.data if data is None else data,
+            entry.secret if group is None else is_marked(group),
         )
         self._put(changed)
         return changed
@@ -802,8 +804,9 @@ class Tree(TreeQueries):
         self._check_limits(len(data), 1)
         if self._is_private(names):
             rights = PRIVATE_RIGHTS[kind]
-        mode, owner, group = rights.mode & MODE_MAX, intern(rights.owner), intern(rights.group)
-        entry = Entry(version, directory.ident, names[-1], kind, version, time_ns, mode, owner, group, data)
+        mode, owner, group = rights.mode & MODE_MAX, intern(rights.owner), intern(plain_group(rights.group))
+        secret = is_marked(rights.group)
+        entry = Entry(version, directory.ident, names[-1], kind, version, time_ns, mode, owner, group, data, secret)
         self._put(entry)
         self._touch(directory.ident, version, time_ns)
         return entry

@@ -18,7 +18,7 @@ class ChangeTimes:
     def __init__(self, by_ident: dict[int, int], unrecorded_ns: int) -> None:
         """Create the table of ctimes from `by_ident`, which maps entry ids to nanoseconds.
 
-        `unrecorded_ns` is the fallback for files last changed under an older totemd release, which saved no ctimes.
+        `unrecorded_ns` is the fallback for files whose ctime was not saved.
         """
         self._by_ident = by_ident
         self._unrecorded_ns = unrecorded_ns

@@ -10,14 +10,13 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import blake2b
-from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from totemd.errors import BadPacket, DamagedFile, MachineError
-from totemd.files.core.entry import Entry, entry_from
+from totemd.files.core.entry import Entry
 from totemd.files.core.operations import REPLICA_ID_BYTES
 from totemd.files.core.reads.committed import Overlay
 from totemd.files.core.retention import RETENTION_S
@@ -25,26 +24,23 @@ from totemd.files.core.state import State
 from totemd.files.core.tree import LARGE_BYTES, bucket_of
 from totemd.files.erasures import Erasure
 from totemd.files.rescued import erase_rescued
+from totemd.files.store import migrations
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.conflict_copies import ConflictCopies
 from totemd.files.store.history import History, Page, PathPast
-from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
+from totemd.files.store.reads.restart import read_overlay, write_overlay
 from totemd.files.store.secrets.past import SecretPaths
 from totemd.files.store.secrets.trails import withheld_versions
-from totemd.files.store.tables.aging import MARKS_TABLE, AgeMarks
+from totemd.files.store.tables.aging import AgeMarks
 from totemd.files.store.tables.erasing import delete_versions, rewrite
-from totemd.files.store.tables.redating import DOUBTS_TABLE, Redating, store_redating
-from totemd.files.store.tables.shares import MOVED_TABLE, shrink, used_bytes
+from totemd.files.store.tables.redating import Redating, store_redating
+from totemd.files.store.tables.schema import LAYOUT, Connection, entry_in
+from totemd.files.store.tables.shares import shrink, used_bytes
 from totemd.files.store.tables.slices import insert_contents, run_for, slices
 from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
 from totemd.host.clock import clock
 from totemd.host.state import sync_directory
 from totemd.record import record
-from totemd.wire.epochs import BLOCK
-
-FORMAT: Final = 3
-FORMAT_BEFORE: Final = 2
-"""The number of the previous database format, which can still be read. Only its checksum algorithm differs."""
 
 _CORRUPTION_ERRORS: Final = sqlite3.Error, ValueError, TypeError, OverflowError
 """The exceptions that a corrupt database can cause."""
@@ -65,46 +61,12 @@ HISTORY_RECORD_BYTES: Final = 512
 The log's maximum number of records is the space allowed for older file versions divided by this value.
 """
 
-_FACTS: Final = attrgetter("kind", "version", "mtime_ns", "mode", "owner", "group")
-
 _PAGE_BYTES: Final = 16 * 1024
 """The SQLite page size. With the default of 4 KiB, writing a large file takes twice as long."""
 
 # Large enough to hold the index on content hashes, whose updates are scattered over all its pages.
 _CACHE_KIB: Final = 12 * 1024
 """The SQLite cache size in KiB."""
-
-_TABLES: Final = f"""
-BEGIN;
-CREATE TABLE facts (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
-CREATE TABLE contents (digest BLOB PRIMARY KEY, data BLOB NOT NULL);
-CREATE TABLE entries (
-    ident INTEGER PRIMARY KEY, parent INTEGER NOT NULL, name TEXT NOT NULL, kind INTEGER NOT NULL,
-    version INTEGER NOT NULL, mtime_ns INTEGER NOT NULL, mode INTEGER NOT NULL, owner TEXT NOT NULL,
-    grp TEXT NOT NULL, content BLOB NOT NULL);
-CREATE INDEX entries_by_content ON entries (content);
-CREATE TABLE items (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
-CREATE TABLE old (
-    number INTEGER PRIMARY KEY, path TEXT NOT NULL, kind INTEGER NOT NULL, version INTEGER NOT NULL,
-    mtime_ns INTEGER NOT NULL, mode INTEGER NOT NULL, owner TEXT NOT NULL, grp TEXT NOT NULL,
-    until_ns INTEGER NOT NULL, bytes INTEGER NOT NULL, content BLOB NOT NULL);
-CREATE INDEX old_by_path ON old (path, until_ns);
-CREATE INDEX old_by_content ON old (content);
-INSERT INTO facts VALUES ('format', CAST('{FORMAT}' AS BLOB));
-COMMIT;
-"""
-
-
-_ENTRIES: Final = (
-    "SELECT ident, parent, name, kind, version, mtime_ns, mode, owner, grp, data"
-    " FROM entries LEFT JOIN contents ON content = digest"
-)
-
-_OLD: Final = "path, kind, version, mtime_ns, mode, owner, grp, until_ns, bytes"
-"""The SQL column list for the metadata of an older file version, in the order of the fields of `OldVersion`."""
-
-# A table of its own, because older releases must still be able to open the database.
-_AUTHORS: Final = "CREATE TABLE IF NOT EXISTS authors (version INTEGER PRIMARY KEY, author TEXT NOT NULL)"
 
 
 @record
@@ -118,6 +80,8 @@ class OldVersion:
     mode: int
     owner: str
     group: str
+    secret: int
+    """1 if it had the attribute "secret"."""
     until_ns: int
     size: int
 
@@ -138,14 +102,14 @@ class Loaded:
     promised: int
     ctimes: ChangeTimes
     overlay: Overlay | None = None
-    """None if the last writer was an older release, which did not record what is committed."""
+    """None if the database does not say what is committed."""
 
 
 class Database:
     """The SQLite database of a replica. Only one thread may use it at a time."""
 
     def __init__(self, path: Path) -> None:
-        """Open or create the database. Raise MachineError if it cannot be opened or is corrupt."""
+        """Open or create the database. Raise MachineError if it cannot be opened, is corrupt or is too new."""
         self.path = path
         self.conflict_copies = ConflictCopies(path.parent)
         self._expired = 0
@@ -157,7 +121,9 @@ class Database:
         """What the last process has stored with `redate`."""
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None, timeout=1.0)
+            self._connection = sqlite3.connect(
+                path, check_same_thread=False, isolation_level=None, timeout=1.0, factory=Connection
+            )
             path.chmod(0o600)
             self._marks = AgeMarks(self._connection)
             self._disk_bytes = shutil.disk_usage(path).total
@@ -178,24 +144,17 @@ class Database:
                 for above in path.resolve().parents[1:]:
                     with suppress(OSError):
                         sync_directory(above)
-                self._connection.executescript(_TABLES)
-            found = self._fact("format")
+                migrations.create_database(self._connection)
+            migrations.open_database(self._connection, path, time.time_ns())
+            self.has_digest = self._connection.fact("digest") is not None
+            """Whether the database had a checksum at the start. If not, those in its journal mean nothing."""
             self._old_bytes = used_bytes(self._connection)
+        except MachineError:
+            self._connection.close()
+            raise
         except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
         self.secret_paths = SecretPaths(self._connection)
-        self.has_digests = found == str(FORMAT).encode()
-        """Whether the checksums saved in the database can be used to detect corruption.
-
-        False if the database has the previous format (`FORMAT_BEFORE`), which used another checksum algorithm.
-        """
-        if not self.has_digests and found != str(FORMAT_BEFORE).encode():
-            if found is None:
-                raise DamagedFile(f"the database {path} is damaged: it has no format number", str(path))
-            found_format = found.decode(errors="replace")
-            raise MachineError(
-                f"the database {path} has format {found_format}; this version of totemd supports format {FORMAT}"
-            )
 
     def failure(self, error: Exception) -> MachineError:
         """Convert an error that makes the replica unusable into a MachineError for the operator."""
@@ -215,12 +174,17 @@ class Database:
     def _query_int(self, query: str, values: tuple[object, ...] = ()) -> int:
         return int(self._connection.execute(query, values).fetchone()[0])
 
-    def _fact(self, name: str) -> bytes | None:
-        row = self._connection.execute("SELECT value FROM facts WHERE name = ?", (name,)).fetchone()
-        return None if row is None else bytes(row[0])
+    @property
+    def has_current_format(self) -> bool:
+        """Whether `migrate` has nothing to do."""
+        return self._connection.layout is LAYOUT
 
-    def _set_fact(self, name: str, value: bytes) -> None:
-        self._connection.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, value))
+    def migrate(self) -> None:
+        """Convert to the current format, which the previous release refuses. Raise OSError if the disk fails."""
+        with self._transaction():
+            migrations.migrate_database(self._connection)
+        with self._disk_errors():
+            migrations.follow_format(self._connection)
 
     def close(self) -> None:
         """Close the database. Closing is optional: commits are already durable."""
@@ -236,35 +200,34 @@ class Database:
         `new_copy` is a fresh replica id. It is used and saved only if the database holds none.
         """
         try:
-            database_id = self._fact("copy")
+            connection = self._connection
+            self._history = History(connection)
+            database_id = connection.fact("copy")
             if database_id is None or len(database_id) != REPLICA_ID_BYTES:
                 database_id = new_copy
-                self._set_fact("copy", database_id)
+                connection.execute("INSERT OR REPLACE INTO main.facts VALUES ('copy', ?)", (database_id,))
             self._gmac = AESGCM(database_id)
             buckets: dict[int, list[Entry]] = {}
             parents: dict[object, object] = {}
-            for row in self._connection.execute(_ENTRIES):
+            for row in connection.execute(connection.entries_in("entries")):
                 if row[-1] is None:
                     raise BadPacket("content", text=f"the data of file {row[2]} is missing from the database")
                 ident, parent, *rest = row
-                entry = entry_from([ident, parents.setdefault(parent, parent), *rest])
+                entry = entry_in([ident, parents.setdefault(parent, parent), *rest])
                 buckets.setdefault(bucket_of(entry.ident), []).append(entry)
-            rows = self._connection.execute("SELECT name, value FROM items")
+            rows = connection.execute("SELECT name, value FROM items")
             items = {str(name): bytes(value) for name, value in rows}
             state = State()
             if items:
-                state.load(int(self._fact("version") or b"0"), items, buckets)
-            digest = self._fact("digest")
-            if self.has_digests and digest is not None and digest != state.digest():
+                state.load(connection.number("version"), items, buckets)
+            if self.has_digest and connection.fact("digest") != state.digest():
                 raise BadPacket("digest", text="the database is corrupt: its data does not match its checksum")
             self.secret_paths.load()
-            # An older release has not noted its secrets.
+            # The table need not have every current secret.
             self.secret_paths.note_entries(state.tree, state.tree.entries(), state.version)
-            self._history = History(self._connection, time.time_ns())
-            self.periods_at_start = self._fact("clock_periods") or b""
-            promised = max(int(self._fact("promised") or b"0") * BLOCK, int(self._fact("promised_epoch") or b"0"))
-            ctimes, overlay = self._history.change_times(), read_overlay(self._connection, state.version)
-            return Loaded(state, database_id, self._fact("store") or b"", promised, ctimes, overlay)
+            self.periods_at_start = connection.fact("clock_periods") or b""
+            store, promised = connection.fact("store") or b"", connection.number("promised_epoch")
+            return Loaded(state, database_id, store, promised, self._history.change_times(), read_overlay(connection))
         except (BadPacket, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
 
@@ -276,19 +239,11 @@ class Database:
         try:
             run("BEGIN IMMEDIATE")
             try:
-                if not self._history.is_prepared:
-                    self._history.prepare()
-                    run("DROP TABLE IF EXISTS age_marks")
-                run(MARKS_TABLE)
-                run(DOUBTS_TABLE)
-                create_overlay_tables(self._connection)
-                run(_AUTHORS)
-                run(MOVED_TABLE)
+                migrations.begin_transaction(self._connection)
                 yield
                 noted = self.secret_paths.save()
                 run("COMMIT")
                 self.secret_paths.saved(noted)
-                self._history.is_prepared = True
             except BaseException:
                 self._expired, self._displaced = pruned_before
                 if self._connection.in_transaction:
@@ -306,17 +261,14 @@ class Database:
         self.conflict_copies.flush()
         with self._transaction():
             if new.promise is not None:
-                # Older releases read and write only the block's number.
-                self._set_fact("promised", str(new.promise.epoch // BLOCK).encode())
-                self._set_fact("promised_epoch", str(new.promise.epoch).encode())
-                self._set_fact("store", new.promise.store)
+                self._connection.set_fact("promised_epoch", new.promise.epoch)
+                self._connection.set_fact("store", new.promise.store)
             if new.version is not None:
                 self._marks.before_insertion()
                 self._write_changes(new, new.version)
-                self._set_fact("version", str(new.version).encode())
+                self._connection.set_fact("version", new.version)
             if new.digest:
-                self._set_fact("digest", new.digest)
-                self._set_fact("format", str(FORMAT).encode())
+                self._connection.set_fact("digest", new.digest)
             # A change of metadata leaves a row in `authors` behind, but no older version.
             self._unkept_bytes += new.unkept_bytes + sum(len(change.author) for change in new.changes)
             if self._old_bytes > self._old_bytes_max or self._unkept_bytes > self._old_bytes_max // 8:
@@ -350,15 +302,17 @@ class Database:
 
     def _rows_of(self, entries: Sequence[Entry]) -> list[tuple[object, ...]]:
         pairs = zip(entries, self._store_contents(entries), strict=True)
-        return [(one.ident, one.parent, one.name, *_FACTS(one), digest) for one, digest in pairs]
+        values = self._connection.layout.values
+        return [(one.ident, one.parent, one.name, *values(one), digest) for one, digest in pairs]
 
     def _write_entries(self, entries: Mapping[int, Entry | None], ctimes: Mapping[int, int]) -> None:
+        insert = f"INSERT OR FAIL INTO entries ({self._connection.entry_columns()}) {{}}"
         # Write in key order, to avoid rewriting the same pages repeatedly.
         for idents in slices(sorted(entries)):
             self._delete_entries(ident for ident in idents if not entries[ident])
             present = [one for ident in idents if (one := entries[ident])]
             run_for(self._connection, "DELETE FROM entries WHERE ident IN ({})", [(one.ident,) for one in present])
-            run_for(self._connection, "INSERT OR FAIL INTO entries {}", self._rows_of(present))
+            run_for(self._connection, insert, self._rows_of(present))
             times = [(one.ident, one.version, ctimes[one.ident]) for one in present if one.ident in ctimes]
             run_for(self._connection, "INSERT OR REPLACE INTO change_times {}", times)
 
@@ -369,13 +323,15 @@ class Database:
 
     def _write_older_versions(self, new: Unwritten) -> None:
         connection = self._connection
+        values = connection.layout.values
+        insert = f"INSERT OR FAIL INTO old (path, {connection.layout.columns}, until_ns, bytes, content) {{}}"
         for some in slices((*pair, change.time_ns) for change in new.changes for pair in change.older_versions()):
             for path, entry, _ in some:
                 self.secret_paths.note_replaced(path, entry)
             # Contents that were replaced within this batch have not been written yet.
             pairs = zip(some, self._store_contents([one for _, one, _ in some]), strict=True)
-            rows = [(path, *_FACTS(one), until_ns, len(one.data), digest) for (path, one, until_ns), digest in pairs]
-            run_for(connection, f"INSERT OR FAIL INTO old ({_OLD}, content) {{}}", rows)
+            rows = [(path, *values(one), until_ns, len(one.data), digest) for (path, one, until_ns), digest in pairs]
+            run_for(connection, insert, rows)
             self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for _, one, _ in some)
         authors = ((version, change.author) for change in new.changes for version in change.written)
         run_for(connection, "INSERT OR REPLACE INTO authors {}", authors)
@@ -394,7 +350,8 @@ class Database:
         gone = ((name,) for name, value in new.items.items() if value is None)
         run_for(connection, "DELETE FROM items WHERE name IN ({})", gone)
         run_for(connection, "INSERT OR REPLACE INTO items {}", (row for row in new.items.items() if row[1] is not None))
-        self._history.write(new, version, self._digest_of)
+        self._history.write(new, self._digest_of)
+        migrations.note_recorded(connection, version)
         if new.undone:
             connection.executemany("DELETE FROM old WHERE version > ? AND version <= ?", new.undone)
             connection.executemany("DELETE FROM history WHERE version > ? AND version <= ?", new.undone)
@@ -414,8 +371,8 @@ class Database:
     def redate(self, periods: bytes, due: list[Redating]) -> list[Redating]:
         """Store `periods`, and apply and return the corrections whose changes are all here. May raise OSError."""
         with self._transaction():
-            self._set_fact("clock_periods", periods)
-            version = int(self._fact("version") or b"0")
+            self._connection.set_fact("clock_periods", periods)
+            version = self._connection.number("version")
             complete = [redating for redating in due if redating.upto <= version]
             for redating in complete:
                 store_redating(self._connection, redating)
@@ -427,7 +384,7 @@ class Database:
         Return a line for the log about all that were deleted since the last call, or "".
         """
         with self._transaction():
-            self._marks.advance(int(self._fact("version") or b"0"), clock(), OLD_S)
+            self._marks.advance(self._connection.number("version"), clock(), OLD_S)
             self._prune(now_ns)
             self._history.expire(self._marks.last_aged("history", OLD_S), now_ns - OLD_S * 10**9, now_ns)
         if not (self._expired or self._displaced):
@@ -476,7 +433,7 @@ class Database:
     def erased_version(self) -> int:
         """Return the `version` of the last `erase` that was completed."""
         with self._disk_errors():
-            return int(self._fact("erased") or b"0")
+            return self._connection.number("erased")
 
     def erase(self, orders: Mapping[Erasure, set[int]], version: int) -> None:
         """Carry out the orders up to `version`, each with the idents at its path. Raise OSError if the disk fails."""
@@ -491,13 +448,11 @@ class Database:
             # Rewriting drops all temporary tables.
             self._history.abandon_cut()
             rewrite(self._connection, self.path.parent)
-            self._set_fact("erased", str(version).encode())
+            self._connection.set_fact("erased", version)
 
     def authors(self, versions: Sequence[int]) -> dict[int, str]:
         """Return who made each of these versions of files and links, as far as this node has seen it."""
         run = self._connection.execute
-        if not self._query_int("SELECT count(*) FROM sqlite_master WHERE name = 'authors'"):
-            return {}
         return dict(row for one in versions for row in run("SELECT * FROM authors WHERE version = ?", (one,)))
 
     def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
@@ -506,12 +461,13 @@ class Database:
         Missing and invalid rows are skipped. Raise OSError if the database is corrupt.
         """
         placeholders = ", ".join("?" * len(idents))
+        query = f"{self._connection.entries_in('entries')} WHERE ident IN ({placeholders})"
         found: dict[int, Entry] = {}
         try:
-            for row in self._connection.execute(f"{_ENTRIES} WHERE ident IN ({placeholders})", tuple(idents)):
+            for row in self._connection.execute(query, tuple(idents)):
                 with suppress(BadPacket):
-                    found[row[0]] = entry_from(list(row))
-            return int(self._fact("version") or b"0"), found
+                    found[row[0]] = entry_in(row)
+            return self._connection.number("version"), found
         except sqlite3.Error as error:
             raise OSError(f"{self.path}: {error}") from error
 
@@ -545,10 +501,15 @@ class Database:
         with self._transaction():
             return self._history.contents(records, bytes_max)
 
+    @property
+    def _old(self) -> str:
+        """The query for the fields of `OldVersion`."""
+        return f"SELECT path, {self._connection.layout.metadata}, until_ns, bytes FROM old"
+
     def old_versions(self, path: str, limit: int) -> list[OldVersion]:
         """Return up to `limit` older versions of the files at or below `path`, newest first."""
         rows = self._connection.execute(
-            f"SELECT {_OLD} FROM old WHERE path = ? OR (path > ? AND path < ?) ORDER BY +number DESC LIMIT ?",
+            f"{self._old} WHERE path = ? OR (path > ? AND path < ?) ORDER BY +number DESC LIMIT ?",
             (path, *_subtree_bounds(path), limit),
         )
         return [OldVersion(*row) for row in rows]
@@ -578,7 +539,7 @@ class Database:
 
     def _old_version_at(self, path: str, time_ns: int) -> list[OldVersion]:
         rows = self._connection.execute(
-            f"SELECT {_OLD} FROM old WHERE path = ? AND until_ns > ? ORDER BY until_ns, number LIMIT 1", (path, time_ns)
+            f"{self._old} WHERE path = ? AND until_ns > ? ORDER BY until_ns, number LIMIT 1", (path, time_ns)
         )
         return [OldVersion(*row) for row in rows]
 

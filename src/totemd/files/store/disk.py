@@ -87,7 +87,7 @@ class Disk:
     """Persists a replica's changes in the background: first to a write-ahead journal, later to the SQLite database."""
 
     def __init__(self, path: Path, new_copy: bytes) -> None:
-        """Open or create the replica's database and journal. Raise MachineError if they are inaccessible or corrupt.
+        """Open or create the replica's database and journal. Raise MachineError if they are unusable.
 
         `new_copy` is the unique id to give a newly created database.
         """
@@ -210,7 +210,7 @@ class Disk:
             for batch in batches:
                 if batch.before < state.version:
                     continue
-                follows = not self._database.has_digests or batch.digest in (b"", state.digest())
+                follows = not self._database.has_digest or batch.digest in (b"", state.digest())
                 if batch.before != state.version or not follows:
                     self.lost_up_to = batches[-1].before + 1
                     break
@@ -238,6 +238,11 @@ class Disk:
                 return
         self._journal.settle(self._journal.written)
         self._checkpointed, self._overlay_version = state.version, self.view.version
+
+    @property
+    def has_current_format(self) -> bool:
+        """Whether `Database.migrate` has nothing to do."""
+        return self._database.has_current_format
 
     @property
     def is_backlogged(self) -> bool:

@@ -3,23 +3,20 @@
 The log records each file's metadata as it was before each change, with a timestamp from this node's clock. File
 contents are stored elsewhere in the database. The tree at a past time is the current tree with all later changes
 undone. Periods whose changes were not all recorded are marked as gaps.
-
-Older totemd releases can use the same database, but do not update the log. After a downgrade and a new upgrade, the
-log's version (`history_version`) is therefore behind that of the files, which reveals the gap.
 """
 
 import sqlite3
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
-from operator import attrgetter
 from typing import Final
 
 from totemd.files.core.entry import ROOT, Entry
-from totemd.files.core.retention import AWAY, PRUNED, RETENTION_S, THINNED, UNRECORDED
+from totemd.files.core.retention import AWAY, PRUNED, RETENTION_S, THINNED
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.reads.past_paths import LISTED, concerned, listed
 from totemd.files.store.tables.redating import is_in_doubt
+from totemd.files.store.tables.schema import Connection
 from totemd.files.store.tables.slices import run_for
 from totemd.files.store.tables.thinning import SLICE_ROWS, Thinning, drop_notes
 from totemd.files.store.unwritten import Unwritten
@@ -35,23 +32,7 @@ GAPS_MAX: Final = 100
 PORTION_ROWS: Final = 16_384
 """How many rows one call of `History.limit` examines."""
 
-_TABLES: Final = (
-    """CREATE TABLE IF NOT EXISTS history (
-    number INTEGER PRIMARY KEY, until_ns INTEGER NOT NULL, until_version INTEGER NOT NULL, ident INTEGER NOT NULL,
-    parent INTEGER NOT NULL, name TEXT NOT NULL, kind INTEGER NOT NULL, version INTEGER NOT NULL,
-    mtime_ns INTEGER NOT NULL, mode INTEGER NOT NULL, owner TEXT NOT NULL, grp TEXT NOT NULL, content BLOB NOT NULL)""",
-    """CREATE TABLE IF NOT EXISTS history_gaps (
-    reason TEXT NOT NULL, since_ns INTEGER NOT NULL, until_ns INTEGER NOT NULL, version INTEGER NOT NULL)""",
-    """CREATE TABLE IF NOT EXISTS change_times (
-    ident INTEGER PRIMARY KEY, version INTEGER NOT NULL, ctime_ns INTEGER NOT NULL)""",
-)
-
-_RECORDS: Final = (
-    "SELECT number, until_version, h.ident, h.parent, h.name, h.kind, h.version, h.mtime_ns, h.mode, h.owner, h.grp,"
-    " CASE WHEN e.content = h.content THEN e.version ELSE 0 END FROM history h LEFT JOIN entries e USING (ident)"
-)
-
-_FIELDS: Final = attrgetter("ident", "parent", "name", "kind", "version", "mtime_ns", "mode", "owner", "group")
+_SAME_AS: Final = "coalesce((SELECT e.version FROM entries e WHERE e.ident = h.ident AND e.content = h.content), 0)"
 
 
 @record
@@ -85,6 +66,8 @@ class PastEntry:
     mode: int
     owner: str
     group: str
+    secret: int
+    """1 if it had the attribute "secret"."""
     same_as: int
 
 
@@ -121,91 +104,49 @@ class PathPast:
 class History:
     """The undo log of file changes, kept in the replica's SQLite database. The caller manages the transactions."""
 
-    def __init__(self, connection: sqlite3.Connection, now_ns: int) -> None:
+    def __init__(self, connection: Connection) -> None:
         """Open the log of past file changes. Nothing is written, so that totemd-files can start on a full disk."""
         self._connection = connection
-        self._started_ns = now_ns
         self._holes = 0
         """How many numbers are known to be unused between the first record and the last. This saves counting."""
         self._cutting: Iterator[int] | None = None
         """The remaining steps of a cut. Each yields the number of rows that it has examined."""
-        recorded, self._version = self._fact("history_version"), self._fact("version") or 0
-        self._exists = recorded is not None
-        latest = "SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"
-        self.latest_at_start_ns = self._query_int(latest) if self._exists else 0
-        # Every change leaves an entry with its version. For a removal, that is the parent directory.
-        self._missed_changes = recorded != self._version and (
-            self._query_int("SELECT max(version) FROM entries") > (recorded or 0)
-        )
-        self.is_prepared = self._exists and not self._missed_changes
-        """Whether the database tables that log past file changes exist and are up to date.
-
-        If not, as after an upgrade from a release without this log, call `prepare` before using them.
-        """
-        self._unrecorded_ns = (self._fact("unrecorded_ns") or 0) if self.is_prepared else now_ns
-        if not self._exists and not self._missed_changes:
-            self._unrecorded_ns = 0
+        self.latest_at_start_ns = self._query_int("SELECT until_ns FROM history ORDER BY number DESC LIMIT 1")
 
     def _query_int(self, query: str, *values: int) -> int:
         row = self._connection.execute(query, values).fetchone()
         return 0 if row is None else int(row[0] or 0)
 
-    def _fact(self, name: str) -> int | None:
-        row = self._connection.execute("SELECT value FROM facts WHERE name = ?", (name,)).fetchone()
-        return None if row is None else int(row[0])
-
-    def _set_fact(self, name: str, value: int) -> None:
-        self._connection.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, str(value).encode()))
+    @property
+    def _records(self) -> str:
+        """The query for the fields of `PastEntry`."""
+        metadata = self._connection.layout.metadata
+        return f"SELECT number, until_version, ident, parent, name, {metadata}, {_SAME_AS} FROM history h"
 
     def change_times(self) -> ChangeTimes:
         """Load the ctime (as in stat(2)) of every file, directory and link from the database."""
         query = "SELECT ident, CAST(ctime_ns AS INTEGER) FROM change_times JOIN entries USING (ident, version)"
         shared: dict[int, int] = {}
-        rows = self._connection.execute(query) if self._exists else ()
-        return ChangeTimes({ident: shared.setdefault(time, time) for ident, time in rows}, self._unrecorded_ns)
+        times = {ident: shared.setdefault(time, time) for ident, time in self._connection.execute(query)}
+        return ChangeTimes(times, self._connection.number("unrecorded_ns"))
 
-    def prepare(self) -> None:
-        """Create the database tables that log past file changes, if they are missing.
-
-        Older totemd releases change files without updating this log. Any such period is marked as a gap.
-        """
-        for table in _TABLES:
-            self._connection.execute(table)
-        if self._missed_changes:
-            self._add_gap(UNRECORDED, self._started_ns, self._version)
-            self._connection.execute("DELETE FROM change_times WHERE ident NOT IN (SELECT ident FROM entries)")
-        self._set_fact("history_version", self._version)
-        self._set_fact("unrecorded_ns", self._unrecorded_ns)
-
-    def _add_gap(self, reason: str, until_ns: int, version: int) -> None:
-        """Mark the log of past file changes as incomplete, from its last record until the time `until_ns`.
-
-        `version` is the file system's change counter at the end of this gap.
-        """
-        since_ns = max(
-            self._query_int("SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"),
-            self._query_int("SELECT until_ns FROM history_gaps ORDER BY version DESC LIMIT 1"),
-        )
-        self._connection.execute("INSERT INTO history_gaps VALUES (?, ?, ?, ?)", (reason, since_ns, until_ns, version))
-
-    def write(self, new: Unwritten, version: int, digest_of: Callable[[bytes], bytes]) -> None:
-        """Append the changes in `new` to the undo log.
-
-        `version` is the file system's change counter after these changes. `digest_of` hashes a file's content.
-        """
+    def write(self, new: Unwritten, digest_of: Callable[[bytes], bytes]) -> None:
+        """Append the changes in `new` to the undo log. `digest_of` hashes a file's content."""
+        connection = self._connection
+        values = connection.layout.values
+        insert = f"INSERT INTO history (until_ns, until_version, {connection.entry_columns()}) {{}}"
         if new.dropped is not None:
-            self._add_gap(PRUNED, *new.dropped)
+            connection.add_gap(PRUNED, *new.dropped)
         for is_late, run in groupby(new.changes, lambda change: change.is_late):
             changes = list(run)
             if is_late:
-                self._add_gap(AWAY, changes[-1].time_ns, changes[-1].version)
+                connection.add_gap(AWAY, changes[-1].time_ns, changes[-1].version)
             rows = (
-                (None, change.time_ns, change.version, *_FIELDS(entry), digest_of(entry.data))
+                (change.time_ns, change.version, one.ident, one.parent, one.name, *values(one), digest_of(one.data))
                 for change in changes
-                for entry in change.former_entries()
+                for one in change.former_entries()
             )
-            run_for(self._connection, "INSERT INTO history {}", rows)
-        self._set_fact("history_version", version)
+            run_for(connection, insert, rows)
 
     @property
     def is_cutting(self) -> bool:
@@ -281,7 +222,7 @@ class History:
             after, version, gaps = self._position(time_ns, now_ns)
         gaps = [replace(gap, reason=PRUNED) if gap.reason == THINNED else gap for gap in gaps]
         rows = self._connection.execute(
-            f"{_RECORDS} WHERE number > ? ORDER BY number LIMIT ?", (after, limit)
+            f"{self._records} WHERE number > ? ORDER BY number LIMIT ?", (after, limit)
         ).fetchall()
         # Only the first record of an entry says how it was at that time.
         first = {row[2]: row for row in reversed(rows)}
@@ -302,7 +243,7 @@ class History:
         idents = concerned(self._connection, after, names, tree, last_ident)
         wanted = listed(idents)
         firsts = f"SELECT min(number) FROM history WHERE number > ? AND ident IN {LISTED} GROUP BY ident"
-        entries = [PastEntry(*row) for row in run(f"{_RECORDS} WHERE number IN ({firsts})", (after, wanted))]
+        entries = [PastEntry(*row) for row in run(f"{self._records} WHERE number IN ({firsts})", (after, wanted))]
         cut: list[int] = []
         if any(gap.reason == THINNED for gap in gaps):
             query = f"SELECT directory FROM history_cuts WHERE version > ? AND directory IN {LISTED}"

@@ -9,7 +9,8 @@ import trio
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.secrecy import has_label, is_marked, is_secret, plain_group
+from totemd.files.core.migrations import has_label
+from totemd.files.core.secrecy import is_secret
 from totemd.files.store.arguments import (
     NUMBER,
     TEXT,
@@ -94,7 +95,7 @@ class HistoryRequests(Handler):
     def _shown_records(self, entries: list[PastEntry]) -> Iterator[Answer]:
         for entry in entries:
             if self._store.disk.was_committed(entry.version):
-                shown = {"kind": KINDS[entry.kind], "group": plain_group(entry.group), "secret": is_marked(entry.group)}
+                shown = {"kind": KINDS[entry.kind], "secret": bool(entry.secret)}
                 if entry.same_as and not self._may_compare(entry.ident):
                     shown["same_as"] = 0
                 yield as_map(entry) | shown
@@ -173,8 +174,8 @@ def _versions_for_reply(found: list[OldVersion], secret_paths: SecretPaths) -> l
         size += 4 * len(one.path) + 300
         if size > PART_BYTES:
             break
-        secret = secret_paths.was_secret(one.path, one.version, one.kind, one.mode, one.owner, one.group)
-        maps.append(as_map(one) | {"kind": KINDS[one.kind], "group": plain_group(one.group), "secret": secret})
+        secret = secret_paths.was_secret(one.path, one.version, one.kind, one.mode, one.owner, one.group, one.secret)
+        maps.append(as_map(one) | {"kind": KINDS[one.kind], "secret": secret})
     return maps
 
 

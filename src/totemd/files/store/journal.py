@@ -19,10 +19,12 @@ from zlib import crc32
 
 import msgpack
 
+from totemd.errors import MachineError
 from totemd.files.core.effects import OperationRecord, Promise
 from totemd.files.core.rules import FIRST_RULES, NEWEST_RULES
 from totemd.files.core.state import DIGEST_BYTES
 from totemd.files.store.disk_worker import DiskWorker
+from totemd.files.store.migrations import upgraded_record, upgraded_rules
 from totemd.host.portability import MADV_HUGEPAGE, O_DIRECT, write_durably
 from totemd.host.state import sync_directory
 from totemd.packed import packed_up_to_bytes
@@ -93,13 +95,8 @@ class Batch:
         return self.promise is not None or any(isinstance(one, EpochStart) for one in self.causes)
 
     def _precondition(self) -> bytes:
-        """Return what a replay needs: the digest, and a byte with each cause's rules unless all are FIRST_RULES.
-
-        A release that lacks those rules takes the whole for a wrong digest, so it knows that it has lost writes.
-        """
+        """Return what a replay needs: the digest, and a byte with each cause's rules."""
         rules = [one.rules if isinstance(one, OperationRecord) else FIRST_RULES for one in self.causes]
-        if not any(rules):
-            return self.digest
         assert len(self.digest) == DIGEST_BYTES
         return self.digest + bytes(rules)
 
@@ -119,8 +116,6 @@ class Batch:
         if self.is_of_a_round:
             promise = (0, b"") if self.promise is None else (self.promise.epoch, self.promise.store)
             body = [self._precondition(), causes, *promise]
-            # An older release cannot replay this. If its database lacks the changes, it takes the body for a wrong
-            # digest, and knows that it has lost writes. A lone promise goes into a field that it ignores.
             fields = [self.time_ns, body, []] if causes else [body, self.time_ns, b"", []]
             return msgpack.packb([self.before, *fields]), b""
         causes[-1][-1] = b""
@@ -128,27 +123,25 @@ class Batch:
 
 
 def batch_from(data: bytes) -> Batch:
-    """Decode one journal record, in the current format or that of earlier releases."""
-    before, *rest = msgpack.unpackb(data)
+    """Decode one journal record. Raise ValueError or TypeError if it has an unknown layout."""
+    before, *rest = upgraded_record(msgpack.unpackb(data))
     epoch, store = 0, b""
-    if isinstance(rest[0], list):
-        (digest, causes, epoch, store), time_ns = rest[:2]
-    elif isinstance(rest[1], list):
-        time_ns, (digest, causes, epoch, store) = rest[:2]
-    elif len(rest) == 4:
-        # Earlier releases wrote a batch after applying it, with the resulting version and digest.
-        _, time_ns, _, causes = rest
-        digest = b""
+    if len(rest) == 4:
+        (precondition, causes, epoch, store), time_ns, _, _ = rest
     else:
-        time_ns, digest, causes = rest
-    rules = digest[DIGEST_BYTES:]
-    if len(rules) == len(causes) and max(rules, default=FIRST_RULES) <= NEWEST_RULES:
-        digest = digest[:DIGEST_BYTES]
-    else:
-        # It names no rules, or those of a later release. Then the digest stays too long to match any state.
-        rules = bytes([FIRST_RULES] * len(causes))
+        time_ns, precondition, causes = rest
+        if isinstance(precondition, list):
+            precondition, causes, epoch, store = precondition
+    rules = upgraded_rules(precondition[DIGEST_BYTES:], len(causes))
     steps = tuple([_cause_from(fields, number) for fields, number in zip(causes, rules, strict=True)])
-    return Batch(before, time_ns, digest, steps, Promise(epoch, store) if epoch else None)
+    return Batch(before, time_ns, precondition[:DIGEST_BYTES], steps, Promise(epoch, store) if epoch else None)
+
+
+def _too_new(path: Path, what: str) -> MachineError:
+    return MachineError(
+        f"the journal {path} was written by a newer release of totemd: it has {what}. "
+        "Leave it in place, and install the newer release again"
+    )
 
 
 def _cause_from(fields: list[Any], rules: int) -> OperationRecord | EpochStart:
@@ -195,12 +188,15 @@ class Journal:
     def batches(self, version: int, promised: int) -> list[Batch]:
         """Read the intact records that a database with this version and promise lacks, oldest first.
 
-        Prepare to append after the newest record.
+        Prepare to append after the newest record. Raise MachineError if only a newer release can replay them.
         """
         found, newest = [], -1
         for number, path in enumerate(self.paths):
             for end, batch in self._read(path):
                 if (batch.causes and batch.before >= version) or (batch.promise and batch.promise.epoch > promised):
+                    for cause in batch.causes:
+                        if isinstance(cause, OperationRecord) and cause.rules > NEWEST_RULES:
+                            raise _too_new(path, f"rules {cause.rules}, and this release knows up to {NEWEST_RULES}")
                     found.append(batch)
                     self.written = self._newest[number] = 1
                 if batch.before >= newest:
@@ -217,7 +213,12 @@ class Journal:
             )
             if data and crc32(data) == checksum:
                 offset += _round_up(_HEADER.size + size, BLOCK_BYTES)
-                yield offset, batch_from(data)
+                try:
+                    batch = batch_from(data)
+                except (ValueError, TypeError):
+                    # The checksum rules out damage.
+                    raise _too_new(path, "records of an unknown layout") from None
+                yield offset, batch
             else:
                 # The block is unused, partly overwritten, torn or corrupt. Only the other batches' versions tell which.
                 offset += BLOCK_BYTES

@@ -51,12 +51,14 @@ from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.core.writes.progress import UNICAST_ACK_S
 from totemd.files.store.audit import Audit
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
+from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
 from totemd.files.store.locks.presence import Presence
 from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.secrets.copies import Copies
+from totemd.files.store.tables.schema import FORMAT, FORMAT_SINCE
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
 from totemd.ids import HASH_ONLY_SUFFIX
@@ -77,6 +79,11 @@ BUFFER_SHARE: Final = 16
 BUFFER_BYTES_MIN: Final = 8 * 1024 * 1024
 
 JOIN_WAIT_S: Final = 2.0
+
+MIGRATE_EVERY_S: Final = 2.0
+"""How often a store with a database of the previous format asks whether the cluster version is committed."""
+
+MIGRATE_AGAIN_S: Final = 60.0
 
 FLOOR_KEY: Final = "totem.files_above"
 
@@ -134,6 +141,7 @@ class FileStore:
         """The connection to the totemd daemon; None while disconnected, and until the process group is joined."""
         self._asked_daemon: Daemon | None = None
         """The same connection, for requests about the witness, which begin before the join."""
+        self._may_migrate = trio.Event()
         self._nodes_changed = trio.Event()
         self._reported_replicas: ReplicaSet | None = None
         self._replicas_changed = trio.Event()
@@ -398,6 +406,7 @@ class FileStore:
             nursery.start_soon(self.disk.run, self.readiness, self._on_written, self.log)
             nursery.start_soon(self._marks_file.keep_saved, self._marks)
             nursery.start_soon(self.audit.run)
+            nursery.start_soon(self._migrate)
             last_logged = ""
             while True:
                 try:
@@ -446,12 +455,38 @@ class FileStore:
         self._flush_outbox()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_nodes, daemon)
+            nursery.start_soon(self._await_commit, daemon)
             nursery.start_soon(self._report_replicas, daemon, self.replica)
             self.presence = Presence(Extensions(self.replica.identity.life, self.state, self.replica.leases))
             nursery.start_soon(self.presence.run, daemon, self.socket, self.readiness)
             failure = await daemon.ended()
             nursery.cancel_scope.cancel()
         return failure
+
+    async def _await_commit(self, daemon: Daemon) -> None:
+        """Allow the migration once this node can no longer go back to the previous release. No event says so."""
+        with suppress(TotemdClientError):
+            while not self.disk.has_current_format:
+                version = (await daemon.ask(requests.status())).cluster_version
+                if version is not None and version.is_committed(FORMAT_SINCE):
+                    self._may_migrate.set()
+                    return
+                await trio.sleep(MIGRATE_EVERY_S)
+
+    async def _migrate(self) -> None:
+        """Bring the database to the current format. Writes go to the journal meanwhile."""
+        await self._may_migrate.wait()
+        last_logged = ""
+        while True:
+            try:
+                await self.disk.ask(Database.migrate)
+                break
+            except OSError as error:
+                if str(error) != last_logged:
+                    self.log("warning", f"cannot convert the database to format {FORMAT}, and will try again: {error}")
+                    last_logged = str(error)
+            await trio.sleep(MIGRATE_AGAIN_S)
+        self.log("info", f"converted the database to format {FORMAT}, which releases before {FORMAT_SINCE} refuse")
 
     async def _follow_nodes(self, daemon: Daemon) -> None:
         """Reload the node list after each quorum or configuration event."""

@@ -199,7 +199,7 @@ def _may_hold_live_state(state: State, earlier: Sequence[Step], source: Names) -
 
 
 def _changes_nothing(step: SetRights, found: Entry) -> bool:
-    pairs = (step.mode, found.mode), (step.owner, found.owner), (step.group, found.group)
+    pairs = (step.mode, found.mode), (step.owner, found.owner), (step.group, found.marked_group())
     return step.mtime_ns in (None, found.mtime_ns) and all(wanted in (None, now) for wanted, now in pairs)
 
 

@@ -11,7 +11,7 @@ from totemd.files.core.locks import Lock
 from totemd.files.core.quotas import Quotas
 from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
-from totemd.files.core.secrecy import Secrecy, is_secret, plain_group
+from totemd.files.core.secrecy import Secrecy, is_secret
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
 from totemd.files.store.reads.usage import usage_below
@@ -275,7 +275,7 @@ def entry_map(entry: Entry, path: str, lease: int = 0, secret: bool = False) -> 
         "mtime_ns": entry.mtime_ns,
         "mode": entry.mode,
         "owner": entry.owner,
-        "group": plain_group(entry.group),
+        "group": entry.group,
         "size": len(entry.data),
         "to": entry.data.decode() if entry.kind == LINK else None,
     }

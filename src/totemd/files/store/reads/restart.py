@@ -5,7 +5,6 @@ follows the commit point from there. If that file is outdated or lost, reads lag
 """
 
 import os
-import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -13,30 +12,17 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
-from totemd.files.core.entry import Entry, entry_from
+from totemd.files.core.entry import Entry
 from totemd.files.core.reads.committed import Overlay
+from totemd.files.store.tables.schema import Connection, entry_in
 from totemd.files.store.tables.slices import run_for, slices
 from totemd.host.shortage.threads import in_thread
-
-# An entry that did not exist has only its ident.
-_TABLES: Final = (
-    """CREATE TABLE IF NOT EXISTS overlay_entries (
-    ident INTEGER PRIMARY KEY, parent INTEGER, name TEXT, kind INTEGER, version INTEGER, mtime_ns INTEGER,
-    mode INTEGER, owner TEXT, grp TEXT, content BLOB)""",
-    "CREATE TABLE IF NOT EXISTS overlay_items (name TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID",
-)
 
 _POINT: Final = Struct(">16sQ")
 
 
-def create_overlay_tables(connection: sqlite3.Connection) -> None:
-    """Create the overlay's tables, if they are missing."""
-    for table in _TABLES:
-        connection.execute(table)
-
-
 def write_overlay(
-    connection: sqlite3.Connection,
+    connection: Connection,
     overlay: Overlay,
     version: int,
     rows_of: Callable[[Sequence[Entry]], list[tuple[object, ...]]],
@@ -44,31 +30,23 @@ def write_overlay(
     """Save the overlay for the state at `version`. `rows_of` stores the contents of entries, and returns their rows."""
     connection.execute("DELETE FROM overlay_entries")
     connection.execute("DELETE FROM overlay_items")
+    insert = f"INSERT INTO overlay_entries ({connection.entry_columns()}) {{}}"
     for some in slices(overlay.entries.items()):
-        run_for(connection, "INSERT INTO overlay_entries {}", rows_of([one for _, one in some if one]))
+        run_for(connection, insert, rows_of([one for _, one in some if one]))
         run_for(connection, "INSERT INTO overlay_entries (ident) {}", [(ident,) for ident, one in some if not one])
     run_for(connection, "INSERT INTO overlay_items {}", overlay.items.items())
-    fact = f"{version} {overlay.version}".encode()
-    connection.execute("INSERT OR REPLACE INTO facts VALUES ('overlay', ?)", (fact,))
+    connection.set_fact("overlay", f"{version} {overlay.version}".encode())
 
 
-def read_overlay(connection: sqlite3.Connection, version: int) -> Overlay | None:
-    """Load the overlay for the state at `version`. Return None if an older release has written since it was saved."""
-    fact = connection.execute("SELECT value FROM facts WHERE name = 'overlay'").fetchone()
-    if fact is None:
+def read_overlay(connection: Connection) -> Overlay | None:
+    """Load the overlay. Return None if none has been saved."""
+    versions = connection.fact("overlay")
+    if versions is None:
         return None
-    saved_with, committed = map(int, bytes(fact[0]).split())
-    if saved_with != version:
-        return None
+    _, committed = map(int, versions.split())
     entries: dict[int, Entry | None] = {}
-    for row in connection.execute(
-        "SELECT ident, parent, name, kind, version, mtime_ns, mode, owner, grp, data"
-        " FROM overlay_entries LEFT JOIN contents ON content = digest"
-    ):
-        if row[1] is not None and row[-1] is None:
-            # An older release has pruned the content.
-            return None
-        entries[row[0]] = None if row[1] is None else entry_from(list(row))
+    for row in connection.execute(connection.entries_in("overlay_entries")):
+        entries[row[0]] = None if row[1] is None else entry_in(row)
     items = connection.execute("SELECT name, value FROM overlay_items")
     return Overlay(committed, entries, {str(name): None if value is None else bytes(value) for name, value in items})
 

@@ -7,7 +7,7 @@ from totemd.files.core.entry import DIRECTORY, FILE, LINK, Entry
 from totemd.files.core.errors import FileError
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.rights import READ, RECURSIVE_ENTRIES_MAX, SEARCH, Caller, may
-from totemd.files.core.secrecy import Secrecy, plain_group
+from totemd.files.core.secrecy import Secrecy
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.secrets.copies import Copies
 
@@ -50,7 +50,7 @@ def subtree_rows(
             len(entry.data),
             entry.mode,
             entry.owner,
-            plain_group(entry.group),
+            entry.group,
             entry.mtime_ns,
             entry.ident,
             entry.data.decode() if entry.kind == LINK else None,

@@ -9,9 +9,11 @@ from typing import Final
 from totemd.files.core.entry import DIRECTORY, LINK, ROOT, Entry, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.kept_marks import fitting_group
+from totemd.files.core.marked_groups import MARK, is_marked, marked_group, plain_group
+from totemd.files.core.migrations import has_label
 from totemd.files.core.operations import NAME_MAX
 from totemd.files.core.rights import Caller, check_path, targets_of
-from totemd.files.core.secrecy import MARK, has_label, is_marked, is_secret, stored_group
+from totemd.files.core.secrecy import is_secret
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, Rename, SetRights, Step
 from totemd.files.core.tree import TreeQueries
 from totemd.files.reserved import AGENTS, FIREWALL, INQUIRIES, SERVICES, WEB
@@ -29,7 +31,7 @@ def with_marked_groups(caller: Caller) -> Caller:
     """Return the caller with the marked form of each group added, so that the attribute changes no permission."""
     if caller.is_root:
         return caller
-    marked = [stored_group(group, True) for group in caller.groups if len(group + MARK) <= NAME_MAX]
+    marked = [marked_group(plain_group(group), True) for group in caller.groups if len(group + MARK) <= NAME_MAX]
     return Caller(caller.user, tuple(dict.fromkeys([*caller.groups, *marked])))
 
 
@@ -97,9 +99,9 @@ class Marking:
             self._set(target, after, True)
 
     def _keeping_mark(self, step: SetRights, group: str, entry: Entry | None) -> SetRights:
-        if entry is not None and is_marked(entry.group):
-            group = fitting_group(group, True)
-        if self._is_token and entry is not None and group == entry.group:
+        if entry is not None and entry.secret:
+            group = fitting_group(plain_group(group), True)
+        if self._is_token and entry is not None and group == entry.marked_group():
             # This needs no check, for which a large upload has no room.
             return replace(step, group=None)
         self._pin(step.target)
@@ -144,7 +146,7 @@ class Marking:
         for original in self._tree.below(moved):
             entry = preview.at(original.ident)
             path = preview.path_of(entry)
-            if preview.find(path) is entry and is_secret(preview, entry) and not is_marked(entry.group):
+            if preview.find(path) is entry and is_secret(preview, entry) and not entry.secret:
                 self._set(path, entry, True)
 
     def _is_copy(self, step: Step, entry: Entry) -> bool:
@@ -173,7 +175,7 @@ class Marking:
             if self._obstacle:
                 raise FileError("not_supported", self._obstacle)
             self._set(target, entry, True)
-        elif isinstance(step, SetRights) and not self._obstacle and not is_marked(entry.group):
+        elif isinstance(step, SetRights) and not self._obstacle and not entry.secret:
             # The wish must outlast the other reason, such as a mode.
             self._set(target, entry, True)
 
@@ -191,7 +193,7 @@ class Marking:
 
 
 def names_mark(step: Step) -> bool:
-    """Return whether a step has a group in its stored form, with the mark, as a restore sends it."""
+    """Return whether a step has a group with the mark, as a restore sends it."""
     if isinstance(step, Put | MakeDirectory):
         return is_marked(step.rights.group)
     return isinstance(step, SetRights) and is_marked(step.group or "")

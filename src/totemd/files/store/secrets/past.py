@@ -1,18 +1,16 @@
 """Decides which older versions are secret. The attribute also covers the versions from before it was set."""
 
-import sqlite3
 from collections.abc import Iterable
 from threading import Lock
 from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, FILE, PRIVATE, Entry
-from totemd.files.core.secrecy import Secrecy, has_label, is_confidential, is_marked, is_secret, is_secret_at
+from totemd.files.core.migrations import has_label
+from totemd.files.core.secrecy import Secrecy, is_confidential, is_secret, is_secret_at
 from totemd.files.core.state import Stored
 from totemd.files.core.tree import TreeQueries
 from totemd.files.reserved import APPROVALS
-
-# A table of its own, because older releases must still be able to open the database.
-_TABLE: Final = "CREATE TABLE IF NOT EXISTS secret_paths (path TEXT PRIMARY KEY, version INTEGER NOT NULL)"
+from totemd.files.store.tables.schema import Connection
 
 _UNUSED: Final = """SELECT path FROM secret_paths AS s WHERE NOT EXISTS (SELECT 1 FROM old WHERE path = s.path)
     AND NOT EXISTS (SELECT 1 FROM old WHERE path > s.path || '/' AND path < s.path || '0')"""
@@ -26,19 +24,15 @@ _CURRENT_PATH: Final = """WITH RECURSIVE up (parent, path, version) AS (
 class SecretPaths:
     """The last version at which this node saw a secret at each path. Thread-safe."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
+    def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._lock = Lock()
         self._versions: dict[str, int] = {}
         self._unsaved: dict[str, int] = {}
 
     def load(self) -> None:
-        """Read the table, if there is one."""
-        if self._has_table():
-            self._versions = dict(self._connection.execute("SELECT path, version FROM secret_paths"))
-
-    def _has_table(self) -> bool:
-        return bool(self._connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'secret_paths'").fetchone())
+        """Read the table."""
+        self._versions = dict(self._connection.execute("SELECT path, version FROM secret_paths"))
 
     def follow(self, tree: TreeQueries, changes: Stored) -> None:
         """Note the secrets that a change has touched. `tree` is as the change has left it."""
@@ -69,7 +63,7 @@ class SecretPaths:
 
     def note_replaced(self, path: str, entry: Entry) -> None:
         """Note an older version, if it says itself that it is secret."""
-        if is_marked(entry.group) or has_label(entry.data):
+        if entry.secret or has_label(entry.data):
             self._note(path, entry.version)
 
     def _note(self, path: str, version: int) -> None:
@@ -82,7 +76,6 @@ class SecretPaths:
         with self._lock:
             rows = dict(self._unsaved)
         if rows:
-            self._connection.execute(_TABLE)
             self._connection.executemany("INSERT OR REPLACE INTO secret_paths VALUES (?, ?)", rows.items())
         return rows
 
@@ -93,7 +86,7 @@ class SecretPaths:
 
     def _unused(self) -> list[str]:
         """Return the paths that have no older versions."""
-        return [path for (path,) in self._connection.execute(_UNUSED)] if self._has_table() else []
+        return [path for (path,) in self._connection.execute(_UNUSED)]
 
     def prune(self) -> None:
         """Forget the paths that have no older versions, and at which no entry can be."""
@@ -123,9 +116,10 @@ class SecretPaths:
                 return True
         return False
 
-    def was_secret(self, path: str, version: int, kind: int, mode: int, owner: str, group: str) -> bool:
+    def was_secret(self, path: str, version: int, kind: int, mode: int, owner: str, group: str, secret: int) -> bool:
         """Return whether an older version is secret by its place or its metadata."""
-        return is_secret_at("/" + path.split("/")[1], kind, mode, owner, group) or self._covers(path, version)
+        top = "/" + path.split("/")[1]
+        return bool(secret) or is_secret_at(top, kind, mode, owner, group) or self._covers(path, version)
 
     def _covers(self, path: str, version: int) -> bool:
         while path:
@@ -137,7 +131,8 @@ class SecretPaths:
     def is_secret_content(self, data: bytes, digest: bytes) -> bool:
         """Return whether a secret has or had this content, in any file. A token must not learn the answer."""
         run = self._connection.execute
-        older = run("SELECT path, version, kind, mode, owner, grp FROM old WHERE content = ?", (digest,)).fetchall()
+        rights = self._connection.layout.rights
+        older = run(f"SELECT path, version, kind, {rights} FROM old WHERE content = ?", (digest,)).fetchall()
         if has_label(data) or any(self.was_secret(*row) for row in older):
             return True
         current = run("SELECT ident FROM entries WHERE content = ?", (digest,)).fetchall()

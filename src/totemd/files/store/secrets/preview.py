@@ -1,6 +1,7 @@
 """Shows the tree as the steps of a change will leave it, before the change is sent."""
 
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, split
+from totemd.files.core.marked_groups import is_marked, plain_group
 from totemd.files.core.rights import Caller
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import PRIVATE_RIGHTS, Rights, TreeQueries
@@ -17,13 +18,14 @@ def _changed(entry: Entry, parent: int, name: str, rights: Rights, data: bytes) 
         entry.mtime_ns,
         rights.mode,
         rights.owner,
-        rights.group,
+        plain_group(rights.group),
         data,
+        is_marked(rights.group),
     )
 
 
 def _rights(entry: Entry) -> Rights:
-    return Rights(entry.mode, entry.owner, entry.group)
+    return Rights(entry.mode, entry.owner, entry.marked_group())
 
 
 class Preview(TreeQueries):
@@ -69,7 +71,7 @@ class Preview(TreeQueries):
                 entry = _changed(entry, entry.parent, entry.name, _rights(entry), step.data)
             case SetRights():
                 mode = entry.mode if step.mode is None else step.mode
-                rights = Rights(mode, step.owner or entry.owner, step.group or entry.group)
+                rights = Rights(mode, step.owner or entry.owner, step.group or entry.marked_group())
                 entry = _changed(entry, entry.parent, entry.name, rights, entry.data)
         self._entries[entry.ident] = entry
         return entry
@@ -80,7 +82,8 @@ class Preview(TreeQueries):
         elif not self._caller.is_root:
             rights = Rights(rights.mode, self._caller.user, self._caller.groups[0])
         ident = -1 - len(self._entries)
-        return self._place(Entry(ident, 0, "", kind, 0, 0, rights.mode, rights.owner, rights.group, data), path)
+        group, secret = plain_group(rights.group), is_marked(rights.group)
+        return self._place(Entry(ident, 0, "", kind, 0, 0, rights.mode, rights.owner, group, data, secret), path)
 
     def _place(self, entry: Entry, path: str) -> Entry | None:
         names = split(path)

@@ -3,18 +3,16 @@
 The contents of different files are never compared: a token could otherwise test a guess by writing it somewhere.
 """
 
-import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
 from totemd.files.core.entry import FILE
-from totemd.files.core.secrecy import MARK
 from totemd.files.store.reads.past_paths import LISTED, listed
 from totemd.files.store.secrets.past import SecretPaths
+from totemd.files.store.tables.schema import Connection
 
 _RECORDS: Final = f"SELECT version, ident, content FROM history WHERE kind = {FILE} AND version IN {LISTED}"
-_TRAILS: Final = f"SELECT version, ident, grp FROM history WHERE kind = {FILE} AND ident IN {LISTED}"
-_OLD: Final = "old.version IN moved, old.version, old.content, path, mode, owner, old.grp"
+_OLD: Final = "old.version IN moved, old.version, old.content, path"
 
 
 class _Trail:
@@ -48,7 +46,7 @@ class _Trail:
         return is_secret or was_deleted or self._has_moved_away
 
 
-def withheld_versions(connection: sqlite3.Connection, paths: SecretPaths, versions: Sequence[int]) -> set[int]:
+def withheld_versions(connection: Connection, paths: SecretPaths, versions: Sequence[int]) -> set[int]:
     """Return those of these older versions of files that are secret, or may be. Call it within a transaction."""
     run = connection.execute
     records = run(_RECORDS, (listed(versions),)).fetchall()
@@ -59,20 +57,23 @@ def withheld_versions(connection: sqlite3.Connection, paths: SecretPaths, versio
     withheld = {version for version, ident, content in records if trails[ident].withholds(version, content)}
     unrecorded = set(versions) - {version for version, _, _ in records}
     if unrecorded:
-        rows = run(f"SELECT {_OLD} FROM old WHERE kind = {FILE} AND version IN {LISTED}", (listed(unrecorded),))
+        columns = f"{_OLD}, {connection.layout.rights}"
+        rows = run(f"SELECT {columns} FROM old WHERE kind = {FILE} AND version IN {LISTED}", (listed(unrecorded),))
         for was_moved, version, _, path, *rights in rows:
             if was_moved or paths.was_secret(path, version, FILE, *rights):
                 withheld.add(version)
     return withheld
 
 
-def _follow(connection: sqlite3.Connection, paths: SecretPaths, trails: dict[int, _Trail]) -> None:
+def _follow(connection: Connection, paths: SecretPaths, trails: dict[int, _Trail]) -> None:
     run = connection.execute
-    run("CREATE TEMP TABLE trail (version INTEGER PRIMARY KEY, ident INTEGER, grp TEXT)")
-    run(f"INSERT OR IGNORE INTO trail {_TRAILS}", (listed(trails),))
-    for ident, version in run("SELECT ident, max(version) FROM trail WHERE grp GLOB ? GROUP BY ident", (f"*{MARK}",)):
+    layout = connection.layout
+    run("CREATE TEMP TABLE trail (version INTEGER PRIMARY KEY, ident INTEGER, was_marked INTEGER)")
+    records = f"SELECT version, ident, {layout.secret} FROM history WHERE kind = {FILE} AND ident IN {LISTED}"
+    run(f"INSERT OR IGNORE INTO trail {records}", (listed(trails),))
+    for ident, version in run("SELECT ident, max(version) FROM trail WHERE was_marked GROUP BY ident"):
         trails[ident].secret_until = version
-    rows = run(f"SELECT ident, {_OLD} FROM old CROSS JOIN trail USING (version) WHERE kind = {FILE}")
+    rows = run(f"SELECT ident, {_OLD}, {layout.rights} FROM old CROSS JOIN trail USING (version) WHERE kind = {FILE}")
     for ident, was_moved, version, content, path, *rights in rows:
         is_secret = paths.was_secret(path, version, FILE, *rights)
         trails[ident].add(version, content, is_secret=is_secret, was_moved=was_moved)

@@ -4,13 +4,9 @@ Rows are numbered in the order of their arrival. A mark holds the last numbers a
 """
 
 import sqlite3
-from typing import Final, Literal
+from typing import Literal
 
 from totemd.elapsed import Ages
-
-# A table of its own, because older releases must still be able to open the database.
-MARKS_TABLE: Final = """CREATE TABLE IF NOT EXISTS age_marks (
-    version INTEGER PRIMARY KEY, last_old INTEGER NOT NULL, last_history INTEGER NOT NULL, age_s REAL NOT NULL)"""
 
 
 def _last_number(table: str) -> str:

@@ -1,13 +1,9 @@
 """Corrects the dates in the undo log that a wrong clock has given, and marks those that are in doubt ([IRR-4])."""
 
 import sqlite3
-from typing import Final
 
 from totemd.elapsed import SETTINGS_MAX, SKEW_S, Boot, ClockSetting, ClockSettings, Dated
 from totemd.record import record
-
-DOUBTS_TABLE: Final = """CREATE TABLE IF NOT EXISTS clock_doubts (
-    after INTEGER PRIMARY KEY, upto INTEGER NOT NULL, shift_s INTEGER NOT NULL, doubt_ns INTEGER NOT NULL)"""
 
 
 @record

@@ -19,9 +19,6 @@ SHARES_MAX: Final = 8192
 
 GENEROUS_SHARES: Final = 32
 
-# A table of its own, because older releases must still be able to open the database.
-MOVED_TABLE: Final = "CREATE TABLE IF NOT EXISTS moved (version INTEGER PRIMARY KEY)"
-
 _COST: Final = f"bytes + {OLD_COST_BYTES}"
 _IS_MOVED: Final = f"(kind = {FILE} AND version IN (SELECT version FROM moved))"
 

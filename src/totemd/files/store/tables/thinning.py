@@ -18,8 +18,6 @@ from totemd.files.core.retention import THINNED
 
 SLICE_ROWS: Final = 8192
 
-_CUTS: Final = "CREATE TABLE IF NOT EXISTS history_cuts (directory INTEGER PRIMARY KEY, version INTEGER NOT NULL)"
-
 SHARE_MIN: Final = 2
 
 # If no share frees enough, a group is still busy if it has this many records, and this part of the excess.
@@ -79,7 +77,6 @@ class Thinning:
     def steps(self) -> Iterator[int]:
         """Do the work, and yield the number of rows that each step has examined."""
         drop_notes(self._connection)
-        self._run(_CUTS)
         for name, columns in _TEMPORARY.items():
             self._run(f"CREATE TEMP TABLE {name} {columns}")
         # In this order, because a change in between moves a state from the entries to the log.
