@@ -20,6 +20,7 @@ from totemd_lab.released import (
     install_released,
 )
 from totemd_lab.requirements import refuse
+from totemd_lab.slew import SettableClock, build_slew
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -99,3 +100,9 @@ def fifth_release() -> Installed:
 @pytest.fixture(scope="session")
 def previous_release() -> Installed:
     return install(PREVIOUS_RELEASE)
+
+
+@pytest.fixture(scope="session")
+def clock(tmp_path_factory: pytest.TempPathFactory) -> SettableClock:
+    directory = tmp_path_factory.mktemp("clock")
+    return SettableClock(build_slew(directory), directory / "error")

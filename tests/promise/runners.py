@@ -20,9 +20,9 @@ from totemd_lab.waiting import wait_for
 class Site:
     """Daemons, stores and the runners' cores are real; units and addresses exist only in memory."""
 
-    def __init__(self, cluster: LoopbackCluster, directory: Path, release: Installed) -> None:
+    def __init__(self, cluster: LoopbackCluster, directory: Path, release: Installed = PRESENT) -> None:
         self.cluster = cluster
-        self._released_source = extract_source(release.commit, directory, "tests/lab")
+        self._released_source = ROOT if release == PRESENT else extract_source(release.commit, directory, "tests/lab")
         self._journal = directory / "journal"
         self._journal.touch()
         self._runners: dict[int, Process] = {}

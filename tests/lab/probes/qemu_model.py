@@ -21,7 +21,8 @@ class Model:
         self.disk, self.shown = disk, shown
         self.memory, self.status, self.stream = b"", "inmigrate", -1
         if not incoming:
-            self.memory = os.urandom(MEMORY_BYTES)
+            # Repeated, so that a saved state can be compressed.
+            self.memory = os.urandom(1000) * (MEMORY_BYTES // 1000)
             self.execute("cont")
 
     def serve(self, monitor: socket.socket) -> None:

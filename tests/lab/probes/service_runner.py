@@ -9,7 +9,6 @@ Each start appends "NAME start SERVICE TOKEN" to JOURNAL, and each stop "NAME st
 import sys
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import patch
 
 from anyio.from_thread import start_blocking_portal
 
@@ -34,8 +33,7 @@ class RecordingHost(FakeHost):
         return made
 
 
-# Up to release 0.4.0, the second-best node claims a service if the best one is slow by one turn.
-with patch("totemd.ha.core.service.TURN_S", 20.0, create=True), start_blocking_portal() as portal:
+with start_blocking_portal() as portal:
     node = SimpleNamespace(nodeid=int(NODEID), name=NAME, socket=Path(DAEMON))
     host = RecordingHost(portal, node, SimpleNamespace(socket=Path(STORE)))
     host.boot()

@@ -39,8 +39,8 @@ PROGRAMS: Final = {
 }
 """The supported programs, each with the modules below `totemd` that it imports lazily in some release."""
 
-SETTINGS: Final = ("PYTHON", "LANG", "LC_")
-"""Prefixes of the environment variables that Python reads only at startup."""
+SETTINGS: Final = ("PYTHON", "LANG", "LC_", "LD_PRELOAD")
+"""Prefixes of the environment variables that are read only at startup."""
 
 REQUEST_MAX: Final = 1 << 17
 DESCRIPTORS_MAX: Final = 4096
@@ -127,7 +127,7 @@ class ForkServer:
         return Copy(int(pid), end)
 
 
-_servers: dict[tuple[str, str], ForkServer] = {}
+_servers: dict[tuple[str, str, str], ForkServer] = {}
 _making = Lock()
 
 
@@ -158,10 +158,11 @@ def fork(
     """
     if not _is_supported(command):
         return None
+    key = command[0], command[2], os.environ.get("LD_PRELOAD", "")
     with _making:
-        server = _servers.get((command[0], command[2]))
+        server = _servers.get(key)
         if server is None:
-            server = _servers[command[0], command[2]] = ForkServer(command[0], command[2])
+            server = _servers[key] = ForkServer(command[0], command[2])
     if server.settings != settings_of(environment):
         return None
     request = {

@@ -31,6 +31,12 @@ def reserve_port() -> int:
     raise RuntimeError(f"no {BLOCK} consecutive ports are free between {BLOCKS.start} and {BLOCKS.stop}")
 
 
+def try_reserving_ports(port: int, held: list[socket.socket]) -> bool:
+    """Reserve the block of a port outside BLOCKS, unless another test has it. Closing `held` releases it."""
+    assert port not in range(BLOCKS.start, BLOCKS.stop)
+    return _reserve(f"ports-{port - 1}", held)
+
+
 def release_ports() -> None:
     """Release this process's ports. tests/conftest.py calls this after each test module."""
     while _ports:
