@@ -20,7 +20,7 @@ import markers
 from reporting import FailuresAtOnce, FileTimes
 from totemd_lab import fork_server
 from totemd_lab.network.reservations import release_ports
-from totemd_lab.released import RELEASES, ROOT, NoHistoryError, extract_source
+from totemd_lab.released import PREVIOUS_RELEASE, ROOT, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse, require
 
 # No deadline: a busy host must not fail a test. Speed is measured in bench/.
@@ -69,15 +69,13 @@ def _compiled_build() -> Iterator[None]:
     compiled_build.stop()
 
 
-@pytest.fixture(
-    params=[pytest.param("present", marks=pytest.mark.debian13), *RELEASES[2:]], ids=lambda commit: commit[:7]
-)
+@pytest.fixture
 def tutorials(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """The directory of the present manual, and in turn that of each release with tutorials."""
+    """The directory of a manual. The test's parameter says which: "present" or "previous"."""
     if request.param == "present":
         return ROOT / "docs"
     try:
-        return extract_source(request.param, tmp_path, "docs") / "docs"
+        return extract_source(PREVIOUS_RELEASE, tmp_path, "docs") / "docs"
     except NoHistoryError as error:
         refuse(str(error))
 

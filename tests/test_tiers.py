@@ -14,8 +14,6 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from totemd_lab.released import RELEASES
-
 ROOT = Path(__file__).parents[1]
 
 GATED = {
@@ -26,7 +24,10 @@ GATED = {
     "corosync": "tests/integration/corosync/",
     "parsers": "tests/fuzz/",
     "compiled client": "tests/compiled/test_compiled_client.py",
-    "upgrade": f"test_upgrade_and_downgrade_under_load[{RELEASES[-1][:7]}]",
+    "upgrade": "test_upgrade_and_downgrade_under_load",
+    "stored data": "test_an_archive_opens[0.1.0-47938df-all_data_is_there]",
+    "tutorial for programmers": "test_the_tutorial_programs_print_what_it_shows[previous]",
+    "tutorial for administrators": "moves_nginx_without_an_overlap[previous]",
 }
 """For each area that every change must pass, a part of the id of one of its system tests."""
 

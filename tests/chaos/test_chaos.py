@@ -22,8 +22,6 @@ from totemd_chaos.results import Result, summary
 from totemd_chaos.ring import ChaosRing
 from totemd_chaos.run import MIXED, PURE, Plan, Run
 from totemd_lab.judges.linearizable import Call
-from totemd_lab.released import THIRD_RELEASE, NoHistoryError, install_released
-from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.first]
 
@@ -100,18 +98,6 @@ def test_the_checker_finds_a_cache_that_does_not_notice_a_partition(monkeypatch:
     result = play("TTT", 75.0, **ONLY_CUTS)
     shutil.rmtree(result.kept, ignore_errors=True)
     assert any(text.startswith("linearizable: ") and "-recipes/" in text for text in result.violations)
-
-
-def test_the_checker_finds_the_uncommitted_reads_of_the_third_release() -> None:
-    try:
-        release = install_released(THIRD_RELEASE, plain=True)
-    except NoHistoryError as error:
-        refuse(str(error))
-    # The run ends after the first round with a violation.
-    result = play("TTT", 150.0, release=release, **ONLY_CUTS)
-    print(*result.violations, sep="\n")
-    assert any(text.startswith("committed reads: ") for text in result.violations)
-    shutil.rmtree(result.kept)
 
 
 @pytest.mark.corosync

@@ -151,6 +151,11 @@ def python(*arguments, **environment):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "tutorials",
+    [pytest.param("present", marks=pytest.mark.debian13), pytest.param("previous", marks=pytest.mark.gate)],
+    indirect=True,
+)
 def test_the_tutorial_programs_print_what_it_shows(tutorials, tmp_path_factory):
     # A short name leaves room for the sockets' paths.
     directory = tmp_path_factory.mktemp("t")

@@ -9,7 +9,7 @@ import pytest
 
 from totemd_lab.image_hosts import ROOT, ImageHost, build_image, unpack_podman
 from totemd_lab.places import Bridge
-from totemd_lab.released import SIXTH_RELEASE
+from totemd_lab.released import PREVIOUS_RELEASE
 from totemd_lab.requirements import refuse
 
 
@@ -25,13 +25,13 @@ def image():
 
 @pytest.fixture(scope="session")
 def released_image(image, tmp_path_factory):
-    """The name of the image of 0.5.0, whose entry point ran only the daemon."""
+    """The name of the image of the previous release."""
     source = tmp_path_factory.mktemp("released")
     # Unlike a zip file, this keeps the scripts executable.
-    archive = subprocess.run(["git", "-C", ROOT, "archive", SIXTH_RELEASE], capture_output=True, check=True).stdout
+    archive = subprocess.run(["git", "-C", ROOT, "archive", PREVIOUS_RELEASE], capture_output=True, check=True).stdout
     subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
-    build_image(source, "totemd:0.5.0", compiled=False)
-    return "totemd:0.5.0"
+    build_image(source, "totemd:previous", compiled=False)
+    return "totemd:previous"
 
 
 @pytest.fixture

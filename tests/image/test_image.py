@@ -1,4 +1,4 @@
-"""The container image, run as the manuals of this release and of 0.5.0 say."""
+"""The container image, run as the manual says."""
 
 import json
 import os
@@ -254,19 +254,15 @@ def test_a_program_that_fails_makes_the_container_unhealthy_but_keeps_its_vote(h
 def test_the_volumes_of_the_previous_release_open(hosts, image, released_image):
     options = (FILES_VOLUME, FILES_VOLUME, "")
     form_cluster(hosts, released_image, options)
-    for host in hosts:
-        host.shell("docker exec --detach sea totemd-files serve")
     wait_for_replicas(hosts)
-    ctl(hosts[0], "files put /old -", "from 0.5.0")
-    (rescue,) = re.findall(r"^replica=.*\n.*", MANUAL.read_text(), re.MULTILINE)
+    ctl(hosts[0], "files put /old -", "from the previous release")
     for host in hosts:
         host.shell("docker stop sea")
-    hosts[2].shell(rescue)
     # Each node runs alone, so that it cannot fetch the file from another.
     for host, option in zip(hosts, options, strict=True):
         host.shell(f"docker rm --volumes sea; {RUN} {option} --detach --name sea {image}")
         wait("health", lambda host=host: is_healthy(host))
-        assert ctl(host, "files get /old") == "from 0.5.0"
+        assert ctl(host, "files get /old") == "from the previous release"
         host.shell("docker stop sea")
     for host in hosts:
         host.shell("docker start sea")

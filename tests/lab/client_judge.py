@@ -98,10 +98,9 @@ class Judge(RuleBasedStateMachine):
     Preconditions must not depend on the claims, which vary with timing: Hypothesis needs repeatable choices.
     """
 
-    def __init__(self, cluster, python=PYTHON, *, released=False, patience_s=PATIENCE_S):
-        """With `released`, `python` has the client of 0.2.0."""
+    def __init__(self, cluster, python=PYTHON, *, patience_s=PATIENCE_S):
         super().__init__()
-        self.cluster, self.python, self.released, self.patience_s = cluster, python, released, patience_s
+        self.cluster, self.python, self.patience_s = cluster, python, patience_s
         self.stack = ExitStack()
         self.directory = Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
         self.output = self.stack.enter_context((self.directory / "events").open("ab"))
@@ -324,7 +323,7 @@ class Judge(RuleBasedStateMachine):
         self.finish(*(self.tell(program, "read", tasks=1, rounds=1) for program in self.programs))
 
     def launch(self, style, node, uid):
-        command = [*BOUND_TO_US, self.python, QUIET_FORK, PROGRAM, style, str(uid), *["released"] * self.released]
+        command = [*BOUND_TO_US, self.python, QUIET_FORK, PROGRAM, style, str(uid)]
         environment = {**os.environ, **node.environment, "LOCKS": self.prefix}
         streams = {"stdin": subprocess.PIPE, "stdout": self.output, "stderr": self.errors}
         process = self.stack.enter_context(

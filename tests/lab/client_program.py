@@ -1,7 +1,7 @@
 """A program that uses the public client as applications do, and reports what it sees to client_judge.py.
 
-Usage: client_program.py STYLE UID [released]. STYLE is blocking, asyncio or trio. Each line of the input names a method
-of `Program` and its arguments, and each line of the output is an event. `released` restricts it to the API of 0.2.0.
+Usage: client_program.py STYLE UID. STYLE is blocking, asyncio or trio. Each line of the input names a method
+of `Program` and its arguments, and each line of the output is an event.
 
 The methods are coroutines in all styles. In the blocking style they never suspend, and each runs in a thread.
 """
@@ -39,9 +39,6 @@ QUIET_S = 0.3
 """After this long without a further await, an attempt at a taken lock is assumed to be in the queue."""
 
 AWAITS_MAX = 400
-
-RELEASED = "released" in sys.argv
-NOT_APPLIED = client.Refused if RELEASED else client.NotApplied
 
 
 class Left(Exception):
@@ -92,8 +89,6 @@ def observed(coroutine, on_await):
 
 
 def is_held(held):
-    if RELEASED and hasattr(held, "is_held"):
-        return held.is_held()
     try:
         held.check()
     except (LockLost, LeadershipLost):
@@ -134,8 +129,7 @@ class Program:
 
     def failed(self, command, error):
         report("failed", command=command, text=repr(error))
-        if not RELEASED:
-            report_copies(error)
+        report_copies(error)
 
     async def hold(self, command, manager, name, stay, *, binds):
         """Hold a lock, a lease or a leadership until `stay` returns. `stay` gets a function that checks it."""
@@ -155,7 +149,7 @@ class Program:
                 return
             report("entered", **holding, at=sure_at)
             try:
-                path = await self._bind(command, held, name, check) if binds and not RELEASED else None
+                path = await self._bind(command, held, name, check) if binds else None
                 report("holding", **holding, path=path)
                 await stay(check)
                 if path:
@@ -213,7 +207,7 @@ class Program:
             return self.Election(name, grace_s=lease_s, stop_s=0.5)
         if kind == "lease":
             return self.files.lease(lease_s=lease_s)
-        return self.files.lock(name, lease_s=lease_s, wait_s=WAIT_S if RELEASED else None)
+        return self.files.lock(name, lease_s=lease_s, wait_s=None)
 
     async def end(self, command, claim, how):
         self._endings[claim] = how
@@ -249,7 +243,7 @@ class Program:
         path = f"/written/{command}-{os.getpid()}-{number}"
         try:
             version = await result(self.files.put(path, b"", if_version=if_version, timeout_s=timeout_s))
-        except NOT_APPLIED as error:
+        except client.NotApplied as error:
             report("wrote", path=path, version=0, text=repr(error))
             if not (if_version and isinstance(error, client.Refused) and error.code in ("conflict", "not_found")):
                 self.failed(command, error)
@@ -278,8 +272,7 @@ class Program:
         report_copies(await result(self.files.get("/read/0")))
         for value in (*await result(self.daemon.nodes()), *await result(self.files.locks())):
             report_copies(value)
-        if not RELEASED:
-            report_copies(await result(self.files.read_tree("/leased")))
+        report_copies(await result(self.files.read_tree("/leased")))
         nowhere = os.environ["TOTEMD_SOCKET"] + ".missing"
         for fail in (partial(self.files.get, "/missing"), partial(client.open_files, nowhere)):
             try:
@@ -361,7 +354,7 @@ class Blocking(Program):
 
     async def _be_child(self, command, check, number, lease_s, uses):
         if uses:
-            if check is not None and not RELEASED:
+            if check is not None:
                 report("same", what="whether a child holds its parent's lock", got=check(), expected=False)
             await self._read(command, 7 * number, 20)
             await self._visit(command, f"{os.environ['LOCKS']}children", lease_s, number - 1)

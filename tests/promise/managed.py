@@ -11,15 +11,8 @@ from totemd.client.config_records import HistoryEntry
 from totemd.seal.keys import KeyRing
 from totemd_lab.clients import one_order
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store, settled, wait_writable
-from totemd_lab.released import PRESENT, Installed
+from totemd_lab.released import Installed
 from totemd_lab.waiting import wait_for
-
-
-def switches(release: Installed) -> list[tuple[Installed, Installed, str]]:
-    """Return the promised changes of version as (old, new, label). A downgrade goes only to the previous release."""
-    upgrade = (release, PRESENT, "up")
-    downgrade = (PRESENT, release, "down")
-    return [upgrade, downgrade] if release.is_previous else [upgrade]
 
 
 def start_daemons(cluster: LoopbackCluster, installed: Installed) -> None:
@@ -35,21 +28,12 @@ def start_stores(replicas: Iterable[Store], installed: Installed) -> None:
         store.start()
 
 
-def stop_all(cluster: LoopbackCluster, next_version: Installed = PRESENT) -> None:
-    """Stop the daemons cleanly. The stores crash, except before a downgrade, for which the manual requires a stop."""
+def stop_all(cluster: LoopbackCluster) -> None:
+    """Stop the daemons cleanly. The stores crash."""
     for store in cluster.stores:
-        if next_version == PRESENT or not store.running:
-            store.kill()
-        else:
-            store.stop_cleanly()
+        store.kill()
     for node in cluster.nodes:
         node.stop()
-
-
-def start_all(cluster: LoopbackCluster, installed: Installed) -> None:
-    start_daemons(cluster, installed)
-    start_stores(cluster.stores, installed)
-    wait_writable(cluster.stores)
 
 
 @contextmanager

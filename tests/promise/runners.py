@@ -1,15 +1,14 @@
 """A cluster with service runners, in which each node's version of totemd can change."""
 
-import json
-import os
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
 
-from managed import cluster_with_files, left, start_all, start_stores, stop_all
+from frozen import ask, commands
+
+from managed import cluster_with_files, left, start_stores
 from totemd.client import blocking
 from totemd_lab.loopback import LoopbackCluster, settled, wait_writable
 from totemd_lab.places import Machine, Process
@@ -54,8 +53,8 @@ class Site:
         for index in list(self._runners):
             self.kill_runner(index)
 
-    def restart(self, index: int, installed: Installed, writable: Iterable[int] = range(3)) -> None:
-        """Restart a node's runner, store and daemon with another version, and wait for the `writable` stores."""
+    def restart(self, index: int, installed: Installed) -> None:
+        """Restart a node's runner, store and daemon with another version."""
         node, replica = self.cluster.nodes[index], self.cluster.stores[index]
         self.kill_runner(index)
         replica.stop_cleanly()
@@ -65,31 +64,16 @@ class Site:
         node.start()
         start_stores([replica], installed)
         settled(self.cluster.nodes)
-        wait_writable([self.cluster.stores[each] for each in writable])
+        wait_writable(self.cluster.stores)
         self.start_runners(installed, [index])
-
-    def restart_all(self, installed: Installed) -> None:
-        """Stop all nodes, and only then start them with another version."""
-        self.close()
-        stop_all(self.cluster, installed)
-        start_all(self.cluster, installed)
-        self.start_runners(installed)
 
     def run(self, by: Installed, *lines: str) -> list[Ended]:
         """Run `totemctl --json` command lines of version `by` on the first node."""
-        sockets = {
-            "TOTEMD_SOCKET": self.cluster.nodes[0].socket,
-            "TOTEMD_FILES_SOCKET": self.cluster.stores[0].socket,
-        }
-        with patch.dict(os.environ, {name: str(path) for name, path in sockets.items()}):
-            return by.run("totemctl", [["--json", *line.split()] for line in lines])
+        return commands(by, self.cluster.nodes[0], *lines)
 
     def ask(self, by: Installed, *lines: str) -> list[Any]:
         """Like `run`, for commands that must succeed. Return their parsed output."""
-        results = self.run(by, *lines)
-        failed = [(line, ended) for line, ended in zip(lines, results, strict=True) if ended.status]
-        assert not failed, failed
-        return [json.loads(ended.out) for ended in results]
+        return ask(by, self.cluster.nodes[0], *lines)
 
     def starts(self, name: str) -> list[str]:
         """Return the nodes that have started a service, in order. Check for overlaps and falling fencing tokens."""

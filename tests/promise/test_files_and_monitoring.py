@@ -1,7 +1,7 @@
 """Released clients of the files, the metrics and the web UI get the same answers from the present code.
 
 The reference is what the released client is told by a released managed cluster. The present client asks the same
-cluster, if that has the previous release; then the cluster is upgraded and both clients ask again.
+cluster. Then the cluster is upgraded and both clients ask again.
 """
 
 import json
@@ -23,7 +23,7 @@ from totemd_lab.places import SLOWNESS, Machine, Process
 from totemd_lab.released import PRESENT, Ended, Installed
 from totemd_lab.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 FREE = ("version", "ident", "mtime_ns", "ctime_ns", "until_ns", "time_ns", "token", "digest", "status")
 
@@ -152,10 +152,10 @@ class Recorded:
 
 
 @pytest.fixture(scope="module")
-def recorded(release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory) -> Recorded:
-    versions = {"released": release_with_files, "present": PRESENT}
+def recorded(previous_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Recorded:
+    versions = {"released": previous_release, "present": PRESENT}
     found = Recorded({}, {})
-    with cluster_with_files(tmp_path_factory.mktemp("a"), release_with_files, "hake", "ling") as cluster:
+    with cluster_with_files(tmp_path_factory.mktemp("a"), previous_release, "hake", "ling") as cluster:
         for name, installed in versions.items():
             if installed == PRESENT:
                 stop_all(cluster)
@@ -164,9 +164,8 @@ def recorded(release_with_files: Installed, tmp_path_factory: pytest.TempPathFac
             check_equal(cluster.stores)
             with blocking.connect(cluster.nodes[0].socket) as daemon:
                 wait_for("the latest configuration is confirmed", lambda: daemon.config_show().confirmed, 30)
-            found.answers[f"released on {name}"] = ask(cluster, release_with_files)
-            if installed == PRESENT or installed.is_previous:
-                found.answers[f"present on {name}"] = ask(cluster, PRESENT)
+            found.answers[f"released on {name}"] = ask(cluster, previous_release)
+            found.answers[f"present on {name}"] = ask(cluster, PRESENT)
             found.web[name] = browse(cluster, installed, tmp_path_factory.mktemp("w"))
     return found
 

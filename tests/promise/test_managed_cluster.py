@@ -1,9 +1,8 @@
-"""A managed cluster created by the first release keeps working with the current version.
+"""A managed cluster created by the previous release keeps working with the current version.
 
 The tests run in order: each starts with the cluster that the previous one left.
 """
 
-import re
 from collections.abc import Iterator
 
 import pytest
@@ -14,13 +13,6 @@ from totemd_lab.loopback import LoopbackCluster, LoopbackNode, ticket
 from totemd_lab.released import PRESENT, Ended, Installed
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
-
-REFUSED_JOINER: str | None = "install the member's version here"
-"""The error that current members give a joiner of the released version, or None if they admit it.
-
-That joiner cannot prove its identity ([JOIN-19]).
-"""
-
 
 COMMANDS = (
     "config apply {file} -m words",
@@ -43,18 +35,18 @@ COMMANDS = (
 
 
 @pytest.fixture(scope="module")
-def lab(first_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
-    """A cluster that starts with three nodes of the first release."""
+def lab(previous_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
+    """A cluster that starts with three nodes of the previous release."""
     # Keep the name short: a Unix socket path is limited to 107 bytes.
-    with LoopbackCluster(tmp_path_factory.mktemp("m"), first_release.python) as made:
+    with LoopbackCluster(tmp_path_factory.mktemp("m"), previous_release.python) as made:
         made.form("hake", "ling", "tope")
         yield made
 
 
 @pytest.fixture(scope="module")
-def said(lab: LoopbackCluster, first_release: Installed) -> list[Ended]:
+def said(lab: LoopbackCluster, previous_release: Installed) -> list[Ended]:
     """The baseline: results of the released totemctl against released members."""
-    return answers(lab.node("hake"), first_release)
+    return answers(lab.node("hake"), previous_release)
 
 
 def answers(host: LoopbackNode, by: Installed) -> list[Ended]:
@@ -88,43 +80,13 @@ def test_nodes_are_removed_and_admitted_by_members_of_both_versions(lab: Loopbac
     agreed(among)
 
 
-def test_a_second_network_waits_for_the_last_released_member(lab: LoopbackCluster) -> None:
-    among = hake, *_ = lab.running()
-    before = history_of(hake)
-    words = [f"{host.name}={host.address.replace('127.0.0.', '127.0.9.')}" for host in among]
-    told = hake.run("link", "add", *words, status=1)
-    assert "ling, tope: an earlier version of totemd runs there, which knows one network only" in told
-    assert history_of(hake) == before
-
-
-def test_cluster_is_upgraded_node_by_node(lab: LoopbackCluster) -> None:
-    """Nodes of both versions change the configuration and the key during the upgrade."""
-    among = hake, ling, tope, _ = lab.running()
-    change(hake, among)
-    tope.run("rotate-key")
-    restart(ling, among, PRESENT)
-    change(tope, among)
-    ling.run("rotate-key")
-    restart(tope, among, PRESENT)
-
-
-@pytest.mark.parametrize("version", ["released", "present"])
-def test_scripts_get_the_same_json_and_exit_statuses(
-    lab: LoopbackCluster, said: list[Ended], first_release: Installed, version: str
-) -> None:
-    """Only names and types are compared, because the values change over time."""
-    found = answers(lab.node("hake"), first_release if version == "released" else PRESENT)
-    broken = []
-    for words, before, now in zip(COMMANDS, said, found, strict=True):
-        broken += changed_json(f"cluster {words}", before, now, Kept(), free=True)
-    assert not broken, "\n".join(broken)
-
-
-def test_a_node_is_downgraded_and_catches_up(lab: LoopbackCluster, first_release: Installed) -> None:
+def test_a_node_is_downgraded_and_catches_up(lab: LoopbackCluster, previous_release: Installed) -> None:
     """The node starts from state stored by the current daemon, and fetches the changes that it missed."""
     among = hake, ling, tope, rudd = lab.running()
+    restart(ling, among, PRESENT)
+    change(ling, among)
     text = ticket(ling)
-    restart(ling, among, first_release)
+    restart(ling, among, previous_release)
     change(ling, among)
     ling.stop()
     left([hake, tope, rudd])
@@ -137,19 +99,25 @@ def test_a_node_is_downgraded_and_catches_up(lab: LoopbackCluster, first_release
     agreed([*among, pike])
 
 
-def test_a_released_node_joins_present_members(lab: LoopbackCluster, first_release: Installed) -> None:
-    among = lab.running()
-    for host in among:
-        if host.python != PRESENT.python:
-            restart(host, among, PRESENT)
-    before = history_of(among[0])
-    dace = lab.add("dace", 6)
-    text = ticket(among[0])
-    if REFUSED_JOINER is not None:
-        assert re.search(REFUSED_JOINER, dace.join(text, status=1))
-        assert history_of(among[0]) == before
-        assert not any(file.exists() for file in (dace.config, dace.key, dace.state / "identity"))
-        # The ticket is still valid for the same host after it is upgraded.
-        dace.python = PRESENT.python
-    dace.join(text)
-    agreed([*among, dace])
+def test_cluster_is_upgraded_node_by_node(lab: LoopbackCluster) -> None:
+    """Nodes of both versions change the configuration and the key during the upgrade."""
+    among = hake, ling, tope, _, pike = lab.running()
+    change(hake, among)
+    tope.run("rotate-key")
+    restart(ling, among, PRESENT)
+    change(tope, among)
+    ling.run("rotate-key")
+    restart(tope, among, PRESENT)
+    restart(pike, among, PRESENT)
+
+
+@pytest.mark.parametrize("version", ["released", "present"])
+def test_scripts_get_the_same_json_and_exit_statuses(
+    lab: LoopbackCluster, said: list[Ended], previous_release: Installed, version: str
+) -> None:
+    """Only names and types are compared, because the values change over time."""
+    found = answers(lab.node("hake"), previous_release if version == "released" else PRESENT)
+    broken = []
+    for words, before, now in zip(COMMANDS, said, found, strict=True):
+        broken += changed_json(f"cluster {words}", before, now, Kept(), free=True)
+    assert not broken, "\n".join(broken)

@@ -14,16 +14,16 @@ from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.released import PRESENT, Installed
 from totemd_lab.waiting import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.forked]
+pytestmark = [pytest.mark.gate, pytest.mark.root, pytest.mark.long, pytest.mark.forked]
 
 
 @pytest.fixture(params=["open-released", "sealed-present"])
 def lab(
-    request: pytest.FixtureRequest, release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory
+    request: pytest.FixtureRequest, previous_release: Installed, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[NamespaceCluster]:
     """Node 1 is released and node 2 present. The parameter gives the settings and the failing node 3's version."""
     settings, version = request.param.split("-")
-    versions = release_with_files, PRESENT, release_with_files if version == "released" else PRESENT
+    versions = previous_release, PRESENT, previous_release if version == "released" else PRESENT
     directory = tmp_path_factory.mktemp("f")
     with NamespaceCluster(directory, "TTT", ring_settings(settings, directory)) as lab:
         for node, installed in zip(lab.nodes, versions, strict=True):

@@ -9,7 +9,7 @@ import pytest
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.released import PRESENT, Installed
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 def understood(installed: Installed, program: str, *words: str) -> Any:
@@ -47,12 +47,12 @@ GROUPS = ("cluster", "node", "files", "web", "alerts", "service", "fence", "fire
 """totemctl builds the parser of a group of commands only if the command line names it."""
 
 
-def test_released_options_and_arguments_still_parse(released: Installed) -> None:
-    programs = sorted(path.name for path in (released.environment / "bin").glob("totem*"))
+def test_released_options_and_arguments_still_parse(previous_release: Installed) -> None:
+    programs = sorted(path.name for path in (previous_release.environment / "bin").glob("totem*"))
     assert {"totemd", "totemctl"} <= set(programs)
     found = []
     for program in programs:
-        before = understood(released, program, *GROUPS)
+        before = understood(previous_release, program, *GROUPS)
         assert before["options"]
         found += lost(before, understood(PRESENT, program, *GROUPS), program)
     assert not found, "\n".join(found)
@@ -77,7 +77,7 @@ CONFIGURATIONS = {
 }
 
 
-def test_released_configurations_are_still_accepted(released: Installed, tmp_path: Path) -> None:
+def test_released_configurations_are_still_accepted(previous_release: Installed, tmp_path: Path) -> None:
     """Rejected input also keeps its exit status."""
     members = [Member(nodeid, f"127.0.0.{nodeid}") for nodeid in (1, 2, 3)]
     lines = [["-t", "-c", str(tmp_path / "none")], ["-v"], ["--nonsense"]]
@@ -85,7 +85,7 @@ def test_released_configurations_are_still_accepted(released: Installed, tmp_pat
         file = tmp_path / name
         file.write_text(corosync_conf(members, settings, str(tmp_path / "state"), str(tmp_path / "log")))
         lines += [["-t", "-f", "-c", str(file), "--node", node] for node in ("n1", "2", "127.0.0.3", "n4")]
-    before, now = (installed.run("totemd", lines) for installed in (released, PRESENT))
+    before, now = (installed.run("totemd", lines) for installed in (previous_release, PRESENT))
     assert {0, 1, 64} <= {ended.status for ended in before}
     for words, old, new in zip(lines, before, now, strict=True):
         assert old.status == new.status, f"totemd {' '.join(words)}: {old} {new}"

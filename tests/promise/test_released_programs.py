@@ -1,8 +1,7 @@
-"""Programs and command lines written for a released totemd get the same answers from the current one.
+"""Programs and command lines written for the previous release get the same answers from the current one.
 
 No expected output is stored. The released client and totemctl query a ring of released daemons. Then both the released
-and the current programs query the same ring running current daemons. The current programs also query daemons of all
-releases but the first.
+and the current programs query the same ring running current daemons. The current programs also query released daemons.
 """
 
 import json
@@ -19,7 +18,7 @@ from kept_answers import MEASURED, Kept, blurred, changed_json, missing_lines
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.network.reservations import reserve_port
-from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Ended, Installed
+from totemd_lab.released import PRESENT, Ended, Installed
 
 FREE = (
     "version",
@@ -167,21 +166,8 @@ def said(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Install
 
 
 pytestmark = [
-    pytest.mark.parametrize(
-        ("released", "pair"),
-        [
-            pytest.param(
-                commit,
-                pair,
-                id=f"{commit[:7]}-{pair}",
-                marks=pytest.mark.gate if commit == RELEASES[-1] else (),
-            )
-            for commit in RELEASES
-            for pair in ("present-on-released", "released-on-present", "present-on-present")
-            if (commit, pair) != (FIRST_RELEASE, "present-on-released")
-        ],
-        indirect=["released"],
-    ),
+    pytest.mark.parametrize("pair", ["present-on-released", "released-on-present", "present-on-present"]),
+    pytest.mark.gate,
     pytest.mark.slow,
     pytest.mark.realtime,
     pytest.mark.long,
@@ -190,10 +176,10 @@ pytestmark = [
 
 
 @pytest.fixture
-def compared(said: Callable[[Installed, Installed], Said], released: Installed, pair: str) -> tuple[Said, Said]:
+def compared(said: Callable[[Installed, Installed], Said], previous_release: Installed, pair: str) -> tuple[Said, Said]:
     """What a release tells its own programs, and the answers of another pair of programs and daemons."""
-    by, daemons = (released if version == "released" else PRESENT for version in pair.split("-on-"))
-    return said(released, released), said(daemons, by)
+    by, daemons = (previous_release if version == "released" else PRESENT for version in pair.split("-on-"))
+    return said(previous_release, previous_release), said(daemons, by)
 
 
 def test_a_client_gets_the_same_replies(compared: tuple[Said, Said]) -> None:

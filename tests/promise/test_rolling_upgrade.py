@@ -1,4 +1,4 @@
-"""A hand-configured ring of released nodes is upgraded and downgraded node by node, while clients use it."""
+"""A hand-configured ring of the previous release is upgraded node by node, while clients use it."""
 
 import re
 from collections.abc import Iterator
@@ -12,22 +12,11 @@ from traffic import traffic
 from managed import check_equal, start_stores
 from totemd_lab.clients import connect
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store, wait_writable
-from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Installed
+from totemd_lab.released import PRESENT, Installed
 from totemd_lab.waiting import wait_until
 
 pytestmark = [
-    pytest.mark.parametrize(
-        ("released", "settings"),
-        # The managed upgrade covers encrypted rings of the other releases.
-        [
-            (FIRST_RELEASE, "sealed"),
-            *((commit, "open") for commit in RELEASES),
-            (RELEASES[-1], "sealed"),
-            (RELEASES[-1], "knet"),
-        ],
-        indirect=["released"],
-        ids=lambda value: value[:7],
-    ),
+    pytest.mark.parametrize("settings", ["open", "sealed", "knet"]),
     pytest.mark.slow,
     pytest.mark.realtime,
     pytest.mark.long,
@@ -36,10 +25,12 @@ pytestmark = [
 
 
 @pytest.fixture
-def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
+def lab(
+    settings: str, previous_release: Installed, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[LoopbackCluster]:
     """Three released nodes, one ring, configured by hand."""
     directory = tmp_path_factory.mktemp("u")
-    with LoopbackCluster(directory, released.python) as lab:
+    with LoopbackCluster(directory, previous_release.python) as lab:
         lab.configure_by_hand(3, ring_settings(settings, directory))
         lab.start()
         wait_quorate(lab, lab.nodes)
@@ -47,9 +38,9 @@ def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.fixture
-def replicas(lab: LoopbackCluster, released: Installed) -> dict[LoopbackNode, Store]:
-    """A file store on each node, if the release's stores work beside the present ones."""
-    return dict(zip(lab.nodes, lab.start_stores(), strict=True)) if released.is_previous else {}
+def replicas(lab: LoopbackCluster) -> dict[LoopbackNode, Store]:
+    """A file store on each node."""
+    return dict(zip(lab.nodes, lab.start_stores(), strict=True))
 
 
 def restart(
@@ -61,17 +52,15 @@ def restart(
 ) -> None:
     """Restart a node with another version, on its own files, while the others carry traffic."""
     others = [other for other in lab.nodes if other is not node]
-    stores = [replicas[other].socket for other in others if replicas]
+    stores = [replicas[other].socket for other in others]
     with traffic([other.socket for other in others], stores) as running:
-        if replicas:
-            replicas[node].stop_cleanly()
+        replicas[node].stop_cleanly()
         recorders.stop(node)
         wait_quorate(lab, others)
         running.wait_progress()
         node.python = installed.python
         lab.start([node])
-        if replicas:
-            start_stores([replicas[node]], installed)
+        start_stores([replicas[node]], installed)
         wait_quorate(lab, lab.nodes)
         wait_writable(list(replicas.values()))
     for replica in replicas.values():
@@ -88,8 +77,8 @@ def tell(node: LoopbackNode, words: str) -> None:
 def change_votes(lab: LoopbackCluster) -> None:
     """Check that runtime vote changes reach all nodes, whichever version receives the command."""
     for asked, words, known in (
-        (lab.node(1), "votes n2 2", (4, 4)),
-        (lab.node(3), "votes n2 1", (4, 3)),
+        (lab.node(1), "node votes n2 2", (4, 4)),
+        (lab.node(3), "node votes n2 1", (4, 3)),
         (lab.node(3), "expected 3", (3, 3)),
     ):
         tell(asked, words)
@@ -119,32 +108,33 @@ def token_of(node: LoopbackNode) -> object:
 
 
 def check_last_will(lab: LoopbackCluster, recorders: Recorders, crashing: LoopbackNode, witness: LoopbackNode) -> None:
-    """A released node understands a present node's last will. The first release logs it as a leave."""
+    """A released node understands a present node's last will."""
     mark = len(witness.log_text())
     recorders.kill(crashing)
-    notice = re.compile(rf"(left with a goodbye|crashed): {crashing.nodeid}")
+    notice = re.compile(rf"crashed: {crashing.nodeid}")
     assert wait_until(lambda: bool(notice.search(witness.log_text(), mark)), 10), lab.describe()
     lab.start([crashing])
     wait_quorate(lab, lab.nodes)
     ordered(lab)
 
 
-def test_a_ring_is_upgraded_and_downgraded_node_by_node(
-    lab: LoopbackCluster, replicas: dict[LoopbackNode, Store], released: Installed
+def test_a_ring_is_upgraded_node_by_node_and_one_goes_back(
+    lab: LoopbackCluster, replicas: dict[LoopbackNode, Store], previous_release: Installed
 ) -> None:
     ordered(lab)
     first, second, third = lab.nodes
     with recorded(lab) as recorders:
-        for node in lab.nodes:
+        for node in (first, second):
             restart(lab, recorders, replicas, node, PRESENT)
             change_votes(lab)
             edit_and_reload(lab, 1000 + node.nodeid)
-        restart(lab, recorders, replicas, second, released)
+        restart(lab, recorders, replicas, second, previous_release)
         # Unicasts go out in the nodelist's order. A later recipient may hear of the crash from an earlier one.
         check_last_will(lab, recorders, first, second)
         wait_writable(list(replicas.values()))
-        for node in (first, third):
-            restart(lab, recorders, replicas, node, released)
-    if replicas:
-        check_equal(list(replicas.values()))
+        for node in (second, third):
+            restart(lab, recorders, replicas, node, PRESENT)
+        change_votes(lab)
+        edit_and_reload(lab, 1000 + third.nodeid)
+    check_equal(list(replicas.values()))
     check_logs(lab)

@@ -1,6 +1,5 @@
-"""A backup keeps pins and payloads, but no owner, and earlier releases still open it."""
+"""A backup keeps pins and payloads, but no owner."""
 
-import subprocess
 import time
 from pathlib import Path
 from unittest.mock import Mock
@@ -20,7 +19,6 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ownership.rules import Contender, OwnerRecord, UnitPayload
 from totemd.record import replace
-from totemd_lab.released import Installed
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -47,13 +45,6 @@ def backup(tmp_path: Path) -> Path:
     with path.open("wb") as out:
         write_backup(out, manifest, [*entries, *saved_records([entry(OWNERS), *owners])])
     return path
-
-
-def test_a_release_opens_the_backup(backup: Path, release_with_backups: Installed) -> None:
-    command = [release_with_backups.program("totemctl"), "cluster", "restore", str(backup), "--check"]
-    for option in ("config", "state-dir", "keyfile", "socket", "files-socket"):
-        command += [f"--{option}", str(backup.with_name(option))]
-    subprocess.run(command, check=True, timeout=60)
 
 
 def test_only_pins_and_payloads_are_restored_and_only_before_the_definitions(backup: Path, tmp_path: Path) -> None:

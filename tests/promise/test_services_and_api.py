@@ -1,22 +1,19 @@
-"""Scripts that use `totemctl service`, `totemctl token` or the HTTP API of a release keep working.
+"""Scripts that use `totemctl service`, `totemctl token` or the HTTP API of the previous release keep working.
 
-The reference is what the released programs answer on a released cluster, which is then upgraded: node by node from
-the previous release, and otherwise while all nodes are stopped. The programs of 0.3.0 cannot ask the present runners,
-so there the present ones define the services. test_questions_beside_older_nodes.py has what the old ones do instead.
+The reference is what the previous release's programs answer on its own cluster, which is then upgraded node by node.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import cache, lru_cache, partial
-from itertools import groupby
+from functools import cache
 from typing import Any
 
 import pytest
 from runners import released_site
 
 from kept_answers import MEASURED, Kept, changed_json
-from totemd_lab.released import FIFTH_RELEASE, FOURTH_RELEASE, PRESENT, PREVIOUS_RELEASE, RELEASES, Ended, Installed
+from totemd_lab.released import PRESENT, Ended, Installed
 from web_service import web_service
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -44,9 +41,9 @@ COMMANDS = (
     (0, "service start web --timeout 1m"),
     (0, "service start web --no-wait"),
     (1, "service move web tope"),
-    (0, "cluster drain hake"),
-    (1, "cluster drain ling"),
-    (0, "cluster undrain hake"),
+    (0, "node drain hake"),
+    (1, "node drain ling"),
+    (0, "node undrain hake"),
     (0, "service maintenance on"),
     (1, "service stop web"),
     (0, "service maintenance off"),
@@ -132,65 +129,36 @@ def asking(release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iter
             programs, cluster = pair.split(" on ")
             for index, node in enumerate(site.cluster.nodes):
                 wanted = PRESENT if index < UPGRADED[cluster] else release
-                if node.python == wanted.python:
-                    continue
-                if release.is_previous:
+                if node.python != wanted.python:
                     site.restart(index, wanted)
-                else:
-                    site.restart_all(wanted)
             by = release if programs == "released" else PRESENT
-            definer = PRESENT if (by.commit, cluster) == (FOURTH_RELEASE, "present") else by
-            commands, replies = [], []
-            lines = [words for _, words in COMMANDS]
-            for program, batch in groupby(lines, lambda words: definer if words.startswith("service add") else by):
-                commands += site.run(program, *batch)
-            with ExitStack() as stack:
-                webs = {
-                    python: stack.enter_context(web_service(tmp_path_factory.mktemp("w"), *sockets, python))
-                    for python in {by.python, definer.python}
-                }
+            commands, replies = site.run(by, *(words for _, words in COMMANDS)), []
+            with web_service(tmp_path_factory.mktemp("w"), *sockets, by.python) as web:
                 for _, request, body in REQUESTS:
                     token, method, path = request.split()
-                    program = definer if method == "PUT" and path.startswith("/services/") else by
-                    replies.append(webs[program.python].ask(method, f"/api/v1{path}", tokens[token], body))
-                openapi = webs[by.python].ask("GET", "/api/v1/openapi.json", tokens["viewer"])
-                return Answers(commands, replies, openapi.body)
+                    replies.append(web.ask(method, f"/api/v1{path}", tokens[token], body))
+                openapi = web.ask("GET", "/api/v1/openapi.json", tokens["viewer"])
+            return Answers(commands, replies, openapi.body)
 
         yield ask
 
 
 @pytest.fixture(scope="module")
-def answers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Installed, str], Answers]]:
-    """Ask once for each release and pair. Only one cluster runs at a time."""
-    with ExitStack() as running:
-
-        @lru_cache(maxsize=1)
-        def cluster_of(release: Installed) -> Said:
-            running.close()
-            return running.enter_context(asking(release, tmp_path_factory))
-
-        yield cache(lambda release, pair: cluster_of(release)(pair))
+def said(previous_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Said]:
+    """Ask once for each pair."""
+    with asking(previous_release, tmp_path_factory) as ask:
+        yield cache(ask)
 
 
-@pytest.fixture
-def said(answers: Callable[[Installed, str], Answers], release_with_services: Installed) -> Said:
-    return partial(answers, release_with_services)
-
-
+# In the order of an upgrade, which cannot be undone once it is complete.
 each_pair = pytest.mark.parametrize(
-    ("release_with_services", "pair"),
+    "pair",
     [
-        pytest.param(
-            commit,
-            pair,
-            id=f"{commit[:7]}-{pair}",
-            marks=pytest.mark.gate if (commit, pair) == (PREVIOUS_RELEASE, "present on present") else (),
-        )
-        for commit in RELEASES[2:]
-        for pair in ("present on released", "present on mixed", "released on present", "present on present")
-        if commit == PREVIOUS_RELEASE or pair.endswith("on present")
+        "present on released",
+        "present on mixed",
+        "released on present",
+        pytest.param("present on present", marks=pytest.mark.gate),
     ],
-    indirect=["release_with_services"],
 )
 
 
@@ -217,18 +185,6 @@ def test_released_tokens_and_requests_get_the_same_replies(said: Said, pair: str
     assert not broken, "\n".join(broken)
 
 
-def by_id(value: Any) -> Any:
-    """Remove the later alternative of a name wherever a request's schema takes a node id."""
-    if isinstance(value, list):
-        return [by_id(each) for each in value]
-    if not isinstance(value, dict):
-        return value
-    if {"type": "integer", "minimum": 1, "maximum": 2**32 - 1} in value.get("anyOf", ()):
-        forms = [form for form in value["anyOf"] if form["type"] != "string"]
-        return forms[0] if len(forms) == 1 else value | {"anyOf": forms}
-    return {key: by_id(each) for key, each in value.items()}
-
-
 def operations(document: dict[str, Any]) -> dict[str, Any]:
     """Return the role, mandatory input and schemas of each operation in an OpenAPI document."""
 
@@ -240,9 +196,6 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
         if "$ref" in value:
             *_, kind, name = value["$ref"].split("/")
             return resolved(document["components"][kind][name])
-        if "anyOf" in value.get("items", ()):
-            # The items of a list may gain further forms too. The first is the released one.
-            value = value | {"items": value["items"]["anyOf"][0]}
         prose = [key for key in ("description", "summary", "title") if isinstance(value.get(key), str)]
         return {key: resolved(each) for key, each in value.items() if key not in prose}
 
@@ -252,11 +205,6 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
             one = resolved(described)
             body = one.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
             mandatory = [each["name"] for each in one.get("parameters", ()) if each["required"]]
-            # These headers accept more forms than the released pattern. tests/web/test_http_api.py sends the old ones.
-            for each in one.get("parameters", ()):
-                if each["name"] in ("If-Match", "If-None-Match"):
-                    each["schema"] = {"type": each["schema"]["type"]}
-            one |= {part: by_id(one[part]) for part in ("parameters", "requestBody") if part in one}
             found[f"{method} {path}"] = one | {
                 "role": described.get("description", "").rpartition("Role: ")[2],
                 "mandatory": sorted(mandatory + body.get("required", [])),
@@ -264,12 +212,9 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
     return found
 
 
-def test_every_operation_keeps_its_role_parameters_and_schemas(said: Said, release_with_services: Installed) -> None:
+@pytest.mark.gate
+def test_every_operation_keeps_its_role_parameters_and_schemas(said: Said) -> None:
     before, now = (operations(said(pair).openapi) for pair in ("released on released", "present on present"))
     assert before["put /api/v1/services/{name}"]["role"] == "admin."
-    if RELEASES.index(release_with_services.commit) < RELEASES.index(FIFTH_RELEASE):
-        # Of that release's roles, only admin includes oncall.
-        for operation in now.values():
-            operation["role"] = operation["role"].replace("oncall", "admin")
     broken = Kept(growing=("parameters", "required", "enum", "anyOf")).missing(before, now)
     assert not broken, "\n".join(broken)

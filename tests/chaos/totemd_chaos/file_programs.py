@@ -281,13 +281,13 @@ class Locker(Program):
 class FilePrograms:
     """Runs the clients on each node until `end` is called."""
 
-    def __init__(self, sockets: Mapping[int, Path], tag: str, *, released: bool = False) -> None:
-        """Work below `/tag`, which must be new. `released`: the stores have no consistent or subtree reads."""
+    def __init__(self, sockets: Mapping[int, Path], tag: str) -> None:
+        """Work below `/tag`, which must be new."""
         self.histories = Histories()
         self._top = f"/{tag}"
         self._receipts = f"{self._top}/receipts"
         directory = f"{self._top}/files"
-        reads = Reads(directory, tuple(f"{directory}/{number}" for number in range(FILES)), released)
+        reads = Reads(directory, tuple(f"{directory}/{number}" for number in range(FILES)))
         self.histories.files |= {path: [] for path in reads.paths}
         self.histories.locks |= {f"{tag}-{number}": [] for number in range(LOCKS)}
         self._ends = threading.Event()
@@ -362,7 +362,7 @@ class FilePrograms:
     def _stale_reads(self, stores: list[Files]) -> Iterator[str]:
         """While the clients run, check that a write that has returned is readable on each other node at once."""
         path = f"{self._top}/fresh"
-        reads = Reads(self._top, (path,), self._sites[0].reads.released)
+        reads = Reads(self._top, (path,))
         pairs = permutations(zip(self._sites, stores, strict=True), 2)
         for ((_, writer), (site, reader)), how in zip(pairs, cycle(("get", "list", "stat"))):
             # Writing on the reading node first shows that it has caught up.

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from random import Random
 
-from totemd.client import FileEntry, Files, Refused, Undecided, files
+from totemd.client import FileEntry, Files, Refused, files
 from totemd_chaos.file_views import ABSENT, Read
 
 WEIGHTS = {"get": 8, "stat": 2, "list": 3, "read_tree": 3, "copy": 1}
@@ -22,23 +22,14 @@ class Reads:
 
     directory: str
     paths: tuple[str, ...]
-    released: bool
-    """The stores are a release without subtree reads, in which a barrier makes the next read consistent."""
 
     def choose(self, random: Random, *, consistent: bool) -> str:
         """Draw a kind of read."""
-        missing = {"copy": consistent, "read_tree": self.released}
-        kinds = [how for how in WEIGHTS if not missing.get(how)]
+        kinds = [how for how in WEIGHTS if not (consistent and how == "copy")]
         return random.choices(kinds, [WEIGHTS[how] for how in kinds])[0]
 
     def read(self, store: Files, how: str, path: str, *, consistent: bool) -> tuple[dict[str, Read], int]:
         """Read `path`, or all files if that kind of read does. Also return the reply's version, or 0 without one."""
-        if consistent and self.released:
-            try:
-                store.barrier()
-            except Undecided as error:
-                raise Refused("busy", error.message) from None
-            consistent = False
         match how:
             case "list":
                 part = store.call(files.entries(self.directory, consistent=consistent))

@@ -26,9 +26,7 @@ from totemd_chaos.stores import differences
 from totemd_lab.configuration import RingSettings, write_key
 from totemd_lab.faults import busy_cpus
 from totemd_lab.judges.recordings import Recordings, read_recordings
-from totemd_lab.namespaces import TotemdNode
 from totemd_lab.places import LabError
-from totemd_lab.released import Installed
 from totemd_lab.waiting import wait_until
 
 PURE = "TTTTT"
@@ -81,8 +79,6 @@ class Plan:
     """No other faults than clean cuts, and restarts of the stores that are cut off."""
     busy: int = 0
     """Processes that compete with the daemons for the CPUs."""
-    release: Installed | None = None
-    """An earlier release that runs the daemons and stores, to show that the checkers find its faults."""
 
     def settings(self, directory: Path) -> RingSettings:
         """Return the ring's settings. For an encrypted ring, create a new key in `directory`."""
@@ -130,9 +126,6 @@ class Run:
 
     def _rounds(self, ring: ChaosRing) -> None:
         plan, result = self._plan, self._result
-        for node in ring.lab.nodes:
-            if plan.release is not None and isinstance(node, TotemdNode):
-                node.python = plan.release.python
         ring.start_all()
         ring.lab.wait_formed()
         if not self._has_files(ring):
@@ -155,8 +148,8 @@ class Run:
         paths = ring.start_recorders(f"-{number}", number * LIVES_PER_ROUND)
         sockets = {nodeid: store.socket for nodeid, store in ring.stores.items()}
         try:
-            programs = FilePrograms(sockets, f"{plan.seed}-{number}", released=plan.release is not None)
-            recipes = None if plan.release else RecipePrograms(sockets, f"/{plan.seed}-{number}-recipes")
+            programs = FilePrograms(sockets, f"{plan.seed}-{number}")
+            recipes = RecipePrograms(sockets, f"/{plan.seed}-{number}-recipes")
         except TotemdClientError as error:
             raise LabError(f"the files cannot be changed before round {number + 1}: {error}") from None
         for phase in (lambda: ring.play(schedule, seconds, self._progress, programs.writing_on), ring.calm):
@@ -217,7 +210,7 @@ class Run:
         )
 
     def _look_at_files(
-        self, ring: ChaosRing, programs: FilePrograms, recipes: RecipePrograms | None, one: Round
+        self, ring: ChaosRing, programs: FilePrograms, recipes: RecipePrograms, one: Round
     ) -> Iterator[str]:
         """Check the shared files for violations."""
         if not self._has_files(ring):
@@ -226,10 +219,9 @@ class Run:
         one.asked, one.unanswered = programs.histories.count()
         self._progress(f"files and locks: judged {one.asked} answers and {len(programs.histories.views)} reads")
         one.views = dict(Counter(view.how for view in programs.histories.views))
-        if recipes is not None:
-            found += recipes.end()
-            one.recipes = dict(recipes.tally)
-            self._progress(f"update and cache: judged {one.recipes}")
+        found += recipes.end()
+        one.recipes = dict(recipes.tally)
+        self._progress(f"update and cache: judged {one.recipes}")
         for text in (*found, *differences(ring.stores.values())):
             self._progress(f"VIOLATION: {text}")
             yield text

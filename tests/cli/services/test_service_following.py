@@ -1,16 +1,12 @@
 """What the commands say about followed checks, and about services that should stay apart."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 from test_service_settings import failover_concerns, stored
 
 from totemd.documents import encode
 from totemd_lab.loopback import retry_until
-from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
-from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long, pytest.mark.slow]
 
@@ -83,27 +79,6 @@ def test_mistakes_are_refused(site):
     ):
         assert words in site.ctl(f"{ADD} {options}", 1).err
     assert not site.services()
-
-
-def test_release_0_2_0_rejects_a_definition_only_while_it_follows_a_check(site, tmp_path):
-    try:
-        source = extract_source(THIRD_RELEASE, tmp_path, "src") / "src"
-    except NoHistoryError as error:
-        refuse(str(error))
-
-    def is_accepted():
-        code = "import sys, totemd.ha.core.model as m, totemd.ha.core.documents as d; d.decode(m.Definition, input())"
-        environment = {"PYTHONPATH": str(source)}
-        done = subprocess.run(
-            [sys.executable, "-c", code], input=encode(stored(site)), env=environment, capture_output=True, check=False
-        )
-        assert not done.returncode or b"invalid mode" in done.stderr
-        return not done.returncode
-
-    site.changes(ADD)
-    assert not is_accepted()
-    site.changes("service set web --clear follow")
-    assert is_accepted()
 
 
 def test_a_move_to_the_node_of_a_partner_warns_that_it_will_not_last(site):

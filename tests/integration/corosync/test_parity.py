@@ -6,8 +6,6 @@ from totemd_lab.loads import compile_client
 from totemd_lab.parity.playing import SOURCE, Setup, play
 from totemd_lab.parity.rules import judge
 from totemd_lab.parity.schedule import Outage, Reload, Restart, Round
-from totemd_lab.released import SIXTH_RELEASE, NoHistoryError, install_released
-from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
@@ -31,13 +29,3 @@ def test_clients_see_a_split_a_crash_and_a_raised_timeout_as_with_corosync(clien
     record = play(PLAN, "T", tmp_path / "totemd", Setup(client))
     assert judge(record, reference) == []
     assert len(record.played) == len(STEPS)
-
-
-def test_the_rules_notice_a_release_that_ignores_a_reloaded_timeout(client, tmp_path):
-    try:
-        release = install_released(SIXTH_RELEASE, plain=True)
-    except NoHistoryError as error:
-        refuse(str(error))
-    plan = Round(0, "knet", 1500, (1, 1, 1), (Reload(1, 12000, 0.5), Outage(((1,), (2, 3)), 5.0, 0.5)))
-    record = play(plan, "T", tmp_path, Setup(client, release.python))
-    assert "brief_outage_is_tolerated" in {finding.rule for finding in judge(record)}

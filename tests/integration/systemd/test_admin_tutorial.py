@@ -1,4 +1,4 @@
-"""The commands of each release's tutorials for administrators, run as printed on three booted hosts with nginx."""
+"""The commands of the present and the previous tutorials for administrators, run as printed on booted hosts."""
 
 import re
 import shutil
@@ -14,13 +14,7 @@ from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-# Up to 0.5.0 the web server had a page of its own, and the first page ended with a job under a lock.
 PAGES = ("tutorial-admin.md", "tutorial-services.md")
-
-
-def job_has_run(host):
-    file = host.out / "clock"
-    return file.exists() and re.search(r"\d\d:\d\d:\d\d", file.read_text()) is not None
 
 
 class Reader:
@@ -44,12 +38,8 @@ class Reader:
         if step.command == "totemctl cluster join":
             cluster.shell(step.host, step.command, self.outputs["totemctl cluster invite"], timeout_s=90)
         elif step.command.startswith("apt install nginx"):
-            self.prepare_for_nginx()
-        elif step.command.startswith("totemctl lock"):
-            cluster.shell(step.host, f"systemd-run --unit clock -p StandardOutput=file:/lab/out/clock {step.command}")
-            cluster.wait("ling runs the job", lambda: job_has_run(cluster.node("ling")))
-        elif step.command == "totemctl watch":
-            self.fail_the_job_over()
+            # Not earlier: a host with several addresses would need `cluster create --address`.
+            cluster.add_subnet()
         else:
             self.type(step)
 
@@ -65,27 +55,18 @@ class Reader:
         self.failed = name
         faults.power_off(self.cluster, self.cluster.node(name))
 
-    def fail_the_job_over(self):
-        tope = self.cluster.node("tope")
-        assert not job_has_run(tope)
-        self.fail("ling")
-        self.cluster.wait("tope runs the job", lambda: job_has_run(tope))
 
-    def prepare_for_nginx(self):
-        if self.failed:
-            self.cluster.shell("tope", "systemctl stop clock")
-            self.cluster.node(self.failed).start()
-            self.cluster.shell(self.failed, "totemctl files wait --timeout 60", timeout_s=90)
-        # Not earlier: a host with several addresses would need `cluster create --address`.
-        self.cluster.add_subnet()
-
-
+@pytest.mark.parametrize(
+    "tutorials",
+    [pytest.param("present", marks=pytest.mark.debian13), pytest.param("previous", marks=pytest.mark.gate)],
+    indirect=True,
+)
 def test_the_tutorial_builds_a_cluster_and_moves_nginx_without_an_overlap(tutorials):
     if not (shutil.which("nginx") and shutil.which("curl")):
         refuse("needs the packages nginx and curl")
     # A later release prints every line that an earlier one has shown, and may add lines between them.
     matches = Step.is_within if tutorials == ROOT / "docs" else Step.abridges
-    printed = [step for name in PAGES if (tutorials / name).exists() for step in steps(tutorials / name)]
+    printed = [step for name in PAGES for step in steps(tutorials / name)]
     with ExitStack() as stack:
         cluster = WebServers(stack)
         for host in cluster.nodes:

@@ -13,7 +13,7 @@ from totemd_lab.booted.watchdog import Watchdog
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.holders import Programs
-from totemd_lab.released import SIXTH_RELEASE
+from totemd_lab.released import PREVIOUS_RELEASE
 from totemd_lab.requirements import require, require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
@@ -130,20 +130,6 @@ def test_only_what_starts_with_the_unit_is_stopped_and_guarded(request):
         assert not any(watchdog.expired for watchdog in site.watchdogs)
 
 
-def test_a_project_is_not_added_for_nodes_of_two_releases(request):
-    require(request.node)
-    with ExitStack() as stack:
-        site = Site(stack, require_release(stack, SIXTH_RELEASE))
-        site.upgrade("ling", snapshot(stack, plain=True))
-        site.wait_for_member("ling")
-        add = "totemctl service add shop --unit shop.service --watchdog 10 --allow"
-        for host in BOTH:
-            assert "finish the upgrade first" in site.shell(host, f"{add} hake,ling 2>&1", check=False)
-        site.shell("hake", f"{add} hake --dry-run")
-        site.shell("hake", f"{add} ling")
-        site.wait_until_on("ling", ["shop"])
-
-
 def test_a_restore_on_a_host_that_has_kept_its_container_keeps_the_pin(request):
     require(request.node)
     with ExitStack() as stack:
@@ -203,7 +189,7 @@ def test_a_bystander_in_a_crash_loop_leaves_a_plain_service_its_failover(request
 def test_an_upgrade_keeps_the_guard_of_a_running_project_and_frees_its_bystander(request):
     require(request.node)
     with ExitStack() as stack:
-        released = require_release(stack, SIXTH_RELEASE)
+        released = require_release(stack, PREVIOUS_RELEASE)
         present = snapshot(stack, plain=True)
         site = Site(stack, released)
         site.start_bystanders("hake")

@@ -17,9 +17,6 @@ from totemd_lab.failover.pressure import Figures
 from totemd_lab.failover.rounds import draw, judged, play
 from totemd_lab.failover.scale import margin_s
 from totemd_lab.judges.holders import copies
-from totemd_lab.judges.services import Violation
-from totemd_lab.released import FOURTH_RELEASE
-from totemd_lab.requirements import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.slow, pytest.mark.long]
 
@@ -49,16 +46,6 @@ def test_an_owner_that_is_short_stops_in_time(present, tmp_path, shortage):
     figures = Figures()
     play(harsh_round(*events), present, evidence=tmp_path, figures=figures)
     assert figures.begun == {shortage: len(events)}
-
-
-@needs_limits
-@pytest.mark.parametrize("shortage", ["memory", "tasks"])
-def test_the_judge_finds_two_copies_in_a_release_without_reserves(tmp_path, shortage):
-    with ExitStack() as stack:
-        released = require_release(stack, FOURTH_RELEASE)
-        # That release stops in time now and then. The first violation ends the round.
-        with pytest.raises(Violation, match="two copies"):
-            play(harsh_round(*[f"{shortage}+cut"] * 7), released, evidence=tmp_path)
 
 
 @pytest.fixture

@@ -12,12 +12,12 @@ from totemd_lab.failover.debian import IPV4, IPV6
 from totemd_lab.failover.graphs import draw_service
 from totemd_lab.failover.rounds import judged
 from totemd_lab.failover.steps import apply
-from totemd_lab.released import PREVIOUS_RELEASE, THIRD_RELEASE
+from totemd_lab.released import PREVIOUS_RELEASE
 from totemd_lab.requirements import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-# The events that release 0.2.0 does not survive with each shape.
+# The events that are hardest for each shape.
 EVENTS = {"wrapper": ("reboot-standby", "crash"), "alias": ("disable",), "mount": ("move", "restart-network")}
 
 
@@ -30,32 +30,8 @@ def upgrade_node_by_node(judge, present, order):
             judge.settle(ask=each)
 
 
-def upgrade_together(judge, present, order):
-    """Follow the steps that the package prints when it refuses to skip a release."""
-    for service in judge.services:
-        judge.command(order[0], f"totemctl service stop {service.name}")
-    for node in order:
-        judge.command(node, "systemctl stop totemd totemd-files")
-    for node in order:
-        judge.cluster.upgrade(node, present)
-    for node in order:
-        judge.command(node, "systemctl start totemd totemd-files")
-    for node in order:
-        judge.cluster.wait_for_runner(node)
-    for service in judge.services:
-        judge.command(order[0], f"totemctl service start {service.name}")
-    judge.settle()
-
-
-@pytest.mark.parametrize(
-    ("commit", "upgrade", "order"),
-    [
-        pytest.param(PREVIOUS_RELEASE, upgrade_node_by_node, NAMES, id="previous-owner-first"),
-        pytest.param(PREVIOUS_RELEASE, upgrade_node_by_node, NAMES[::-1], id="previous-owner-last"),
-        pytest.param(THIRD_RELEASE, upgrade_together, NAMES, id="0.2.0-together"),
-    ],
-)
-def test_stored_services_run_once_during_the_upgrade_and_are_protected_after_it(tmp_path, commit, upgrade, order):
+@pytest.mark.parametrize("order", [NAMES, NAMES[::-1]], ids=["owner-first", "owner-last"])
+def test_stored_services_run_once_during_the_upgrade_and_are_protected_after_it(tmp_path, order):
     random = Random(0)
     services = [draw_service(random, number, [shape]) for number, shape in enumerate(EVENTS)]
     for number, service in enumerate(services, 50):
@@ -63,12 +39,12 @@ def test_stored_services_run_once_during_the_upgrade_and_are_protected_after_it(
         service.addresses = [f"{IPV4.format(number)}/24", f"{IPV6.format(number)}/64"]
         service.running_on, service.options = (), "--prefer hake"
     with ExitStack() as stack:
-        released = require_release(stack, commit)
+        released = require_release(stack, PREVIOUS_RELEASE)
         present = snapshot(stack, plain=True)
         judge = stack.enter_context(judged(released, ["ifupdown"] * 3, tmp_path))
         judge.add(services)
         judge.settle()
-        upgrade(judge, present, order)
+        upgrade_node_by_node(judge, present, order)
         for service, events in zip(services, EVENTS.values(), strict=True):
             for event in events:
                 apply(judge, event, service, random)
@@ -106,6 +82,6 @@ def test_services_fail_over_between_the_releases_during_an_upgrade_and_a_downgra
             upgrade_node_by_node(judge, image, [first])
             fail_over(judge, second, first)
             upgrade_node_by_node(judge, image, [second])
+            # The third node keeps the previous release, so that the others can go back.
             fail_over(judge, first, third)
-            upgrade_node_by_node(judge, image, [third])
         fail_over(judge, third, second)

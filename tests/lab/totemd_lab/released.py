@@ -67,11 +67,6 @@ class Installed:
     def python(self) -> str:
         return self.program("python")
 
-    @property
-    def is_previous(self) -> bool:
-        """Whether a rolling upgrade from this release, and the downgrade to it, are promised."""
-        return self.commit == PREVIOUS_RELEASE
-
     def program(self, name: str) -> str:
         """The path of an installed program: totemd, totemctl."""
         return str(self.environment / "bin" / name)

@@ -9,38 +9,26 @@ from totemd_lab.failover.management.changes import WAYS
 from totemd_lab.failover.management.features import FEATURES
 from totemd_lab.failover.management.rounds import Round, draw, play
 from totemd_lab.failover.management.steps import STEPS
-from totemd_lab.judges.services import Violation
-from totemd_lab.released import FOURTH_RELEASE
-from totemd_lab.requirements import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 CUT = [("power-off", "cli")]
-FAULTS = {
-    "lost-shutdown": (
-        Round(0, 3, ["console", "floating-console"], [("shutdown-here", "api")]),
-        "wrong node: the daemon of",
-    ),
-    "repeated-restart": (Round(0, 1, ["console", "wiki"], [("restart", "api-lost")]), "acted twice|other result"),
-    "restored-firewall": (Round(0, 2, ["firewall-restricted-ssh"], backup="cli"), "shut out: ssh"),
-    "restored-console": (Round(0, 2, ["console"], backup="api"), "shut out: the console"),
-    "restored-address": (Round(0, 2, ["shop"], backup="cli"), "exits with 0 and does not name shop"),
-    "two-nodes": (Round(0, 2, ["shop"], CUT), "takeover of shop was called automatic"),
-    "allowed-node-left": (Round(0, 3, ["limited-shop", "leave", "join"], CUT), "health was OK"),
+ROUNDS = {
+    "lost-shutdown": Round(0, 3, ["console", "floating-console"], [("shutdown-here", "api")]),
+    "repeated-restart": Round(0, 1, ["console", "wiki"], [("restart", "api-lost")]),
+    "restored-firewall": Round(0, 2, ["firewall-restricted-ssh"], backup="cli"),
+    "restored-console": Round(0, 2, ["console"], backup="api"),
+    "restored-address": Round(0, 2, ["shop"], backup="cli"),
+    "two-nodes": Round(0, 2, ["shop"], CUT),
+    "allowed-node-left": Round(0, 3, ["limited-shop", "leave", "join"], CUT),
 }
-"""The smallest rounds that release 0.3.0 fails, each with its violation."""
+"""The smallest rounds that have shown a fault."""
 
 
 @pytest.fixture(scope="module")
 def present():
     with ExitStack() as stack:
         yield snapshot(stack)
-
-
-@pytest.fixture(scope="module")
-def released():
-    with ExitStack() as stack:
-        yield require_release(stack, FOURTH_RELEASE)
 
 
 def test_the_seeds_draw_every_feature_and_every_step_in_every_way():
@@ -50,16 +38,9 @@ def test_the_seeds_draw_every_feature_and_every_step_in_every_way():
     assert {event for each in rounds for event in each.events} == {(step, way) for step in STEPS for way in WAYS}
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-def test_the_judge_finds_the_faults_of_release_0_3_0(released, tmp_path, fault):
-    drawn, violation = FAULTS[fault]
-    with pytest.raises(Violation, match=violation):
-        play(drawn, released, evidence=tmp_path)
-
-
-@pytest.mark.parametrize("fault", FAULTS)
-def test_those_faults_are_mended(present, tmp_path, fault):
-    assert play(FAULTS[fault][0], present, evidence=tmp_path) >= 1
+@pytest.mark.parametrize("fault", ROUNDS)
+def test_a_known_fault_stays_mended(present, tmp_path, fault):
+    assert play(ROUNDS[fault], present, evidence=tmp_path) >= 1
 
 
 def test_a_ruleset_names_a_service_that_has_just_started(present, tmp_path):

@@ -98,9 +98,6 @@ class Forecast:
 
     @classmethod
     def of(cls, output: dict[str, Any]) -> "Forecast":
-        if "forecast" not in output:
-            # Release 0.5.0
-            return cls({move["name"]: node_name(move["nodeid"]) for move in output["plan"]}, set(), set())
         forecast = output["forecast"]
         services = forecast["services"]
         return cls(

@@ -151,8 +151,7 @@ class Installation(GuestHosts):
     def findings(self, host: str, name: str = "vm1") -> set[str]:
         """Return the kinds of a service's findings, provided that a check of health fails for that service."""
         nodes = self.service(host, name).get("nodes", ())
-        # Release 0.5.0 has no conditions.
-        kinds = {one["id"].partition(":")[0] for node in nodes for one in node.get("conditions", node["warnings"])}
+        kinds = {one["id"].partition(":")[0] for node in nodes for one in node["conditions"]}
         if not kinds:
             return set()
         status, health = ask(self.node(host), "health")

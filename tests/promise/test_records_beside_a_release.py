@@ -1,14 +1,13 @@
-"""Present nodes agree on the member records in a ring with corosync and a released version."""
+"""Present nodes agree on the member records in a ring with corosync and the previous release."""
 
 import pytest
 from by_hand import check_logs, ring_settings, run_by, wait_quorate
 
-from totemd.client import Refused, blocking
+from totemd.client import blocking
 from totemd_lab.namespaces import NamespaceCluster
-from totemd_lab.released import FIFTH_RELEASE, RELEASES
 from totemd_lab.waiting import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.long, pytest.mark.forked]
+pytestmark = [pytest.mark.gate, pytest.mark.root, pytest.mark.corosync, pytest.mark.long, pytest.mark.forked]
 
 
 def sees_the_same(client, node):
@@ -17,12 +16,12 @@ def sees_the_same(client, node):
 
 
 @pytest.mark.parametrize(("kinds", "settings"), [("CRTT", "open"), ("RTCT", "open"), ("TTRC", "knet")])
-def test_records_agree_and_disturb_nobody(release_with_files, kinds, settings, tmp_path_factory):
+def test_records_agree_and_disturb_nobody(previous_release, kinds, settings, tmp_path_factory):
     directory = tmp_path_factory.mktemp("r")
     with NamespaceCluster(directory, kinds.replace("R", "T"), ring_settings(settings, directory)) as lab:
         released = lab.nodes[kinds.index("R")]
         first, second = (node for node, kind in zip(lab.nodes, kinds, strict=True) if kind == "T")
-        run_by(released, release_with_files)
+        run_by(released, previous_release)
         lab.start()
         wait_quorate(lab, lab.nodes)
         with blocking.connect(first.socket) as one, blocking.connect(second.socket) as other:
@@ -36,15 +35,9 @@ def test_records_agree_and_disturb_nobody(release_with_files, kinds, settings, t
             records = {member.nodeid: member for member in one.member_records()}
             assert one.status().ring == ring
         known = [{"totemd", "record"}.intersection(member.capabilities) for member in records.values()]
-        has_records = RELEASES.index(release_with_files.commit) >= RELEASES.index(FIFTH_RELEASE)
-        expected = {"C": set(), "T": {"totemd", "record"}}
-        expected["R"] = expected["T"] if has_records else {"totemd"}
+        expected = {"C": set(), "T": {"totemd", "record"}, "R": {"totemd", "record"}}
         assert known == [expected[kind] for kind in kinds]
         assert [records[node.nodeid].entries["test.entry"] for node in (first, second)] == [bytes(900), b"later"]
         with blocking.connect(released.socket) as old:
-            if has_records:
-                assert wait_until(lambda: sees_the_same(old, first), 5)
-            else:
-                with pytest.raises(Refused, match="unknown request"):
-                    old.member_records()
+            assert wait_until(lambda: sees_the_same(old, first), 5)
         check_logs(lab)

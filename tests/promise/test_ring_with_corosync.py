@@ -1,4 +1,4 @@
-"""One daemon of each release, a present one and corosync share a ring."""
+"""A daemon of the previous release, a present one and corosync share a ring."""
 
 import pytest
 from by_hand import check_logs, ring_settings, run_by, wait_quorate
@@ -10,8 +10,8 @@ from totemd_lab.released import PRESENT
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.long, pytest.mark.forked]
 
 
-def test_all_deliver_in_one_order_with_and_without_corosync(all_releases, tmp_path_factory):
-    versions = [PRESENT, *all_releases]
+def test_all_deliver_in_one_order_with_and_without_corosync(previous_release, tmp_path_factory):
+    versions = [PRESENT, previous_release]
     directory = tmp_path_factory.mktemp("a")
     with NamespaceCluster(directory, "T" * len(versions) + "C", ring_settings("open", directory)) as lab:
         *daemons, corosync = lab.nodes
