@@ -140,9 +140,7 @@ def host_with_state(directory, installed):
         qemu = host.path("/run/qemu-model")
         model = f"{sys.executable} {ROOT}/tests/lab/probes/qemu_model.py"
         # The guest outlives the command that starts it, and must not hold that command's pipes.
-        qemu.write_text(
-            f'#!/bin/sh\nexec {model} "$@" >>"$0.log" 2>&1\n'
-        )
+        qemu.write_text(f'#!/bin/sh\nexec {model} "$@" >>"$0.log" 2>&1\n')
         qemu.chmod(0o755)
         try:
             yield host

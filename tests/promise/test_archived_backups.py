@@ -6,6 +6,8 @@ from frozen import archives_with, ask, commands, name_of, unpacked
 from kept_answers import Kept
 from probes.stored_files import entries
 from totemd.client import open_files
+from totemd.documents import decode
+from totemd.ownership.rules import OwnerRecord
 from totemd_lab.loopback import LoopbackCluster, managed_cluster, wait_writable
 from totemd_lab.released import PRESENT
 from web_service import web_service
@@ -25,9 +27,9 @@ DEFINITIONS = "/totemd-services/definitions/"
 
 
 def saved(described):
-    """Reduce entries to what a backup keeps of them."""
+    """Reduce entries to what a backup keeps of them. The second release's tar files have times in microseconds."""
     return {
-        path: {name: value for name, value in entry.items() if name not in ("version", "ident")}
+        path: entry | {"version": 0, "ident": 0, "mtime_ns": entry["mtime_ns"] // 1000}
         for path, entry in described.items()
         if not path.startswith((*LIVE_STATE, DEFINITIONS))
     }
@@ -44,7 +46,11 @@ def check_definitions(node, listed):
         return {one["name"]: one["definition"] for one in answer["services"]}
 
     (now,) = ask(PRESENT, node, "service list")
-    assert Kept(free=("is_unchecked",)).missing(definitions(listed), definitions(now)) == []
+    # A restore renumbers the requests of a service that has an owner record.
+    lost = Kept(free=("is_unchecked", "revision", "request", "started_since")).missing(
+        definitions(listed), definitions(now)
+    )
+    assert not lost, "\n".join(lost)
     assert now["invalid"] == {}
 
 
@@ -82,6 +88,10 @@ def test_a_backup_of_the_cluster_is_restored(archive, clock, tmp_path_factory):
         (tokens,) = ask(PRESENT, node, "token list")
         assert Kept().missing(stored["tokens"], tokens) == []
         check_definitions(node, stored["services"])
+        if archive.name.startswith("0.6.0"):
+            with open_files(node.store.socket) as files:
+                pinned = decode(OwnerRecord, files.get("/totemd-services/owners/shop").data)
+            assert (pinned.pinned_to, pinned.pinned_by) == (1, ("shop.service",))
         with open_files(node.store.socket) as files, files.lock("new") as lock:
             assert lock.token > max(entry["version"] for entry in stored["entries"].values())
         with web_service(tmp_path_factory.mktemp("w"), node.socket) as web:
