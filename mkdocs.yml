@@ -28,7 +28,7 @@ plugins:
             heading_level: 3
             members_order: source
             inherited_members: true
-            filters: ["!^_"]
+            filters: ["!^_", "!^call$"]
             show_if_no_docstring: true
             show_root_heading: true
             show_root_full_path: false

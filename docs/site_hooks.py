@@ -24,6 +24,24 @@ COPIED = [
 # A fenced code block, which is left alone, or a link.
 LINK = re.compile(r"^```.*?^```$|\[(?P<text>[^\[\]]*)\]\((?P<path>[^)\s#:]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
 
+# Directives for mkdocstrings. They are not in python-api.md, because the web UI and a forge would show them as text.
+API_REFERENCE = """
+::: totemd.client
+    options: {heading_level: 2, show_root_full_path: true, members_order: alphabetical}
+
+::: totemd.client.blocking
+    options:
+      heading_level: 2
+      show_root_full_path: true
+      members: [connect, BlockingClient, BlockingGroup, Subscription]
+
+::: totemd.client.prometheus
+    options: {heading_level: 2, show_root_full_path: true, members: [text]}
+
+::: totemd.testing
+    options: {heading_level: 2, show_root_full_path: true, merge_init_into_class: true}
+"""
+
 
 def site_path(source: Path) -> str:
     """Return the path in the site of a file in docs/ or in COPIED."""
@@ -54,9 +72,14 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Rewrite links from repository paths to site paths. Broken links are kept, for MkDocs to report."""
+    """Rewrite links from repository paths to site paths, and add the reference of the Python API.
+
+    Broken links are kept, for MkDocs to report.
+    """
     if page.file.abs_src_path is None:
         return markdown
+    if page.file.src_uri == "python-api.md":
+        markdown += API_REFERENCE
     directory = Path(page.file.abs_src_path).parent
 
     def rewrite(link: re.Match[str]) -> str:

@@ -6,9 +6,7 @@ python examples/watch_quorum.py [SOCKET]
 import sys
 import time
 
-from totemd.client import blocking
-from totemd.client.blocking import TotemdClientError
-from totemd.client.records import QuorumStatus
+from totemd.client import QuorumStatus, TotemdClientError, blocking
 
 
 def follow(socket: str | None) -> None:

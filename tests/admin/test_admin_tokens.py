@@ -42,7 +42,6 @@ def test_a_lost_connection_is_no_proof_of_a_revocation(monkeypatch, at_next_logi
         if at_next_login:
             raise at_next_login
 
-    monkeypatch.setattr(tokens, "check_support", lambda _: None)
     monkeypatch.setattr(tokens, "_valid_descendants", lambda *_: ())
     session = Session(token="secret")
     session.daemon = LostDaemon()

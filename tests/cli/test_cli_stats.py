@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from fake_daemon import FakeDaemon, FakeRefusal
+from fake_daemon import FakeDaemon
 from totemd.cli import ctl
 
 pytestmark = pytest.mark.realtime
@@ -63,14 +63,6 @@ def test_an_unreachable_daemon_is_reported_as_down(stats, daemon, tmp_path, caps
 def test_a_file_that_cannot_be_written(stats, tmp_path, capsys):
     assert stats("--textfile", str(tmp_path / "none" / "totemd.prom")) == 1
     assert capsys.readouterr().err.endswith("none/totemd.prom: No such file or directory\n")
-
-
-def test_an_older_daemon_yields_partial_metrics(stats, daemon, capsysbinary):
-    daemon.on("metrics", FakeRefusal("bad_request", 'unknown request "metrics"'))
-    assert stats("--prometheus") == 0
-    assert b"\nha_cluster_corosync_quorate 1.0\n" in capsysbinary.readouterr().out
-    daemon.on("metrics", FakeRefusal("access"))
-    assert stats("--prometheus") == 1
 
 
 @pytest.mark.parametrize("words", [("--prometheus", "--json"), ("--prometheus", "--textfile", "x")])

@@ -184,15 +184,6 @@ async def test_a_listener_gets_all_events_as_they_arrive(daemon: FakeDaemon) -> 
     assert [event.data for event in heard if isinstance(event, Delivered)] == [b"0", b"1", b"2"]
 
 
-async def test_posts_to_an_older_daemon_are_multicasts(daemon: FakeDaemon) -> None:
-    daemon.on("ping", {"time": 1.0})
-    async with open_client(daemon.path) as client, client.join(b"g") as group:
-        assert not group.post_now(b"x")
-        await group.post(b"x", safe=True)
-        await client.settle()
-    assert ("cpg_multicast", {"group": b"g", "data": b"x", "guarantee": "safe"}) in daemon.seen
-
-
 async def test_multicast_has_the_callers_deadline(daemon: FakeDaemon) -> None:
     daemon.on("cpg_multicast", FakeRefusal("try_again"))
     async with open_client(daemon.path) as client, client.join("g") as group:

@@ -166,15 +166,6 @@ def test_rejected_post_is_reported_later_and_once(daemon: FakeDaemon) -> None:
             group.post(b"y")
 
 
-def test_posts_to_an_older_daemon_are_multicasts(client: BlockingClient, daemon: FakeDaemon) -> None:
-    echo_group(daemon)
-    daemon.on("ping", {"time": 1.0})
-    group = client.join(b"g")
-    group.post(b"x")
-    client.settle()
-    assert ("cpg_multicast", {"group": b"g", "data": b"x", "guarantee": "agreed"}) in daemon.seen
-
-
 def test_events_are_read_while_a_post_waits(daemon: FakeDaemon) -> None:
     """The daemon accepts no more requests until the client has read its events."""
     offer_quiet(daemon)

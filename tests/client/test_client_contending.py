@@ -46,7 +46,7 @@ class Daemon:
         if request.arguments["value"] == b"large":
             raise Refused("no_space", "")
 
-    async def persist(self, request):
+    async def _persist(self, request):
         assert self.entries, "a runner without its entries counts as too old"
         if request.do != "lease_poll":
             return None
@@ -82,9 +82,9 @@ async def test_a_refused_entry_is_withdrawn_and_tried_again_while_the_polls_go_o
 
 async def test_slow_replies_do_not_delay_later_polls_and_a_new_entry_waits_for_one_at_most(autojump_clock, monkeypatch):
     class Slow(Daemon):
-        async def persist(self, request):
+        async def _persist(self, request):
             await trio.sleep(0.25)
-            return await super().persist(request)
+            return await super()._persist(request)
 
     daemon = Slow(monkeypatch)
     await daemon.serve(7, lambda: b"b" if trio.current_time() > 2.5 else b"a")
@@ -94,7 +94,7 @@ async def test_slow_replies_do_not_delay_later_polls_and_a_new_entry_waits_for_o
 
 async def test_only_a_changed_reply_is_decoded_again(autojump_clock, monkeypatch):
     class Encoding(Daemon):
-        async def persist(self, request):
+        async def _persist(self, request):
             if request.do != "lease_poll":
                 return None
             leases.append(request.decode({"term": "t", "quorate": len(leases) < 2, "present": {}}))

@@ -80,13 +80,6 @@ def test_keepalives_do_not_pile_up_and_end_with_the_subscription():
     assert (tracker.received[-1], tracker.protocol.silence_timeout_s) == (b"", None)
 
 
-def test_an_older_daemon_is_not_asked_for_keepalives():
-    protocol = ClientProtocol("test", keepalive=True)
-    protocol.append(Tracker().received[0].replace(b"keepalive", b"unrelated"))
-    protocol.take()
-    assert b"keepalive" not in protocol.request(requests.track())[1]
-
-
 @pytest.mark.parametrize("kind", ["blocking", "trio", "asyncio"])
 def test_silence_suspends_quorum_until_the_next_keepalive(kind, tmp_path, monkeypatch):
     hello, reply = Tracker(keepalive=False).received

@@ -12,9 +12,9 @@ import pytest
 
 from fake_daemon import SILENCE, FakeDaemon
 from lonely_files import LonelyFiles
-from totemd.client import LockLost, NotApplied, Refused, open_files, open_files_async
+from totemd.client import LockLost, NotApplied, open_files, open_files_async
 from totemd.client import files as requests
-from totemd.client._blocking_connection import BlockingConnection
+from totemd.client._blocking_connection import BlockingConnection, connected
 from totemd.client._locks import acquisition, blocking
 from totemd.client.protocol import ClientProtocol
 from totemd.files.core.rights import Caller
@@ -67,7 +67,7 @@ def waiting(files):
 
 
 def connect(lonely):
-    return BlockingConnection.connected(lonely.socket, ClientProtocol("test", requests.TOTEMD_FILES), 30.0)
+    return connected(BlockingConnection, lonely.socket, ClientProtocol("test", requests.TOTEMD_FILES), 30.0)
 
 
 @pytest.mark.slow
@@ -296,23 +296,3 @@ def test_a_copy_of_a_lease_holds_nothing(lonely):
             assert (copied.token, copied.is_held(), lease.is_held()) == (lease.token, False, True)
 
     asyncio.run(main())
-
-
-@pytest.mark.parametrize(
-    "use",
-    [
-        lambda files: files.get("/a", consistent=True),
-        lambda files: files.stat("/a", consistent=True),
-        lambda files: files.list(consistent=True),
-        lambda files: files.locks(consistent=True),
-        lambda files: files.read_tree(),
-        lambda files: files.put("/a", b"", lease=("web", 1)),
-        lambda files: files.remove("/a", if_versions={"/b": 0}),
-        lambda files: files.lease().acquire(),
-    ],
-)
-def test_an_older_store_is_refused_with_advice(tmp_path, use):
-    with FakeDaemon(tmp_path / "s") as store, open_files(store.path) as files:
-        with pytest.raises(Refused, match="upgrade totemd on this node") as caught:
-            use(files)
-        assert (caught.value.code, store.seen) == ("not_supported", [])

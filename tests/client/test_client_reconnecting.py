@@ -193,7 +193,7 @@ def test_a_group_that_cannot_be_joined_again_fails_alone(client: BlockingClient,
             with pytest.raises(Refused, match="too many groups"):
                 group.next_event(5.0)
         assert client.next_event(timeout_s=0.01) is None
-        second.connections[-1].event(tracker.id, "expected_votes", {"expected_votes": 4})
+        second.connections[-1].event(tracker._id, "expected_votes", {"expected_votes": 4})
         found = client.next_event(timeout_s=5.0)
         assert found is not None
         assert found[0] is tracker
@@ -261,14 +261,14 @@ def test_a_selector_wakes_for_events(client: BlockingClient, first: FakeDaemon) 
         while client.next_event(timeout_s=0) is not None:
             pass
         assert not selector.select(0)
-        first.connections[0].event(group.id, "deliver", {"group": b"g", "nodeid": 2, "pid": 2, "data": b"x"})
+        first.connections[0].event(group._id, "deliver", {"group": b"g", "nodeid": 2, "pid": 2, "data": b"x"})
         assert woken() == [Delivered(b"g", 2, 2, b"x")]
         with restart(first) as second:
             assert isinstance(woken(), list)
             client.status()
             while client.next_event(timeout_s=0) is not None:
                 pass
-            second.connections[0].event(group.id, "deliver", {"group": b"g", "nodeid": 2, "pid": 2, "data": b"y"})
+            second.connections[0].event(group._id, "deliver", {"group": b"g", "nodeid": 2, "pid": 2, "data": b"y"})
             assert woken() == [Delivered(b"g", 2, 2, b"y")]
 
 

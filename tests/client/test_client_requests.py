@@ -43,6 +43,7 @@ NO_METHOD = {
     "cluster_revoke_later": "only the operation that revokes tickets sends it",
     "config_renew_keys": "only the operation that rotates keys sends it, after its checks",
     "cluster_shutdown": "only `totemctl cluster shutdown` sends it",
+    "history_note": "only the file store and the service runner send it",
     "lease_poll": "only the service runner and leader elections send it",
     "presence_watch": "only the file store sends it",
     "presence_confirm": "only the file store sends it",

@@ -125,14 +125,14 @@ def test_the_state_that_programs_keep_beside_the_guests_is_not_recorded():
 def test_the_event_of_a_failed_check_has_no_secret_either(monkeypatch, rest):
     sent = []
 
-    async def history_note(kind, text, service):
-        sent.append(text)
+    async def call(request):
+        sent.append(request.arguments["text"])
 
     async def fail():
         async with trio.open_nursery() as tasks:
             notes.Notes(tasks).add("service_failed", f"the check of http://db:81{rest} failed", "web")
 
-    daemon = SimpleNamespace(history_note=history_note, welcome=SimpleNamespace(features=()))
+    daemon = SimpleNamespace(call=call)
     monkeypatch.setattr(notes, "open_client", lambda name: nullcontext(daemon))
     trio.run(fail)
     assert sent == ["the check of http://db:81/*** failed"]

@@ -271,7 +271,7 @@ def test_only_a_forecast_waits_for_a_store_that_hangs(monkeypatch, is_forecast):
     daemon = SimpleNamespace(status=lambda: decode_status(replies["status"]), nodes=list, member_records=list)
     store = SimpleNamespace(
         status=lambda: {"version": 1, "writable": True, "copies": [{"nodeid": n, "here": True} for n in (1, 2)]},
-        survey=lambda routine: {"stores": [{"nodeid": 1}, {"nodeid": 2, "silent_s": clock.now}]},
+        call=lambda survey: {"stores": [{"nodeid": 1}, {"nodeid": 2, "silent_s": clock.now}]},
     )
     monkeypatch.setattr(Access, "_snapshot", lambda _: Snapshot({}))
     admin = operations.Admin(daemon, store)

@@ -19,7 +19,7 @@ from web_cluster import service_runners, web_cluster
 
 from totemd.admin.session import Session
 from totemd.cli import ctl
-from totemd.client import blocking, open_files
+from totemd.client import blocking, open_files, requests
 from totemd.client.errors import Refused
 from totemd.ha.admin.defining import Proposal
 from totemd.ha.admin.operations import Admin
@@ -270,7 +270,7 @@ def test_streams_resume_and_end_when_the_token_is_revoked(cluster, api):
             with cluster.web.open("GET", path, token) as response:
                 positions.append(next(events(response))["id"])
         missed = api("PUT", "/files/watched", b"1").body["version"]
-        other.history_note("file_rescued", "missed")
+        other.call(requests.history_note("file_rescued", "missed"))
         history, changes = (
             (
                 each
@@ -280,7 +280,7 @@ def test_streams_resume_and_end_when_the_token_is_revoked(cluster, api):
             for path, position in zip(paths, positions, strict=True)
         )
         live = api("PUT", "/files/watched", b"2").body["version"]
-        other.history_note("file_rescued", "live")
+        other.call(requests.history_note("file_rescued", "live"))
         assert [next(changes)["data"]["version"] for _ in range(2)] == [missed, live]
         api("PUT", "/files/watched?mode=644", b"3")
         assert [next(changes)["data"]["ends_transaction"] for _ in range(2)] == [False, True]

@@ -249,7 +249,7 @@ def test_commands_run_with_the_rights_of_the_logged_in_user(page, session, daemo
         acting = json.loads(page.ask("/login", "POST", link, Origin=page.origin).text)["session"]
         assert '"command": "totemctl reload"' in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
         assert run(acting, "totemctl reload").status == 200
-        assert ("reload", {}) in daemon.seen
+        assert ("reload", {"local": False}) in daemon.seen
         for words in ("totemctl files rm -r /", "totemctl cluster expected N", "totemctl node kill NODE", "sh"):
             assert "not allowed to run" in run(acting, words, "2; sh").text
     assert run(acting, "totemctl reload").status == 503
@@ -265,13 +265,6 @@ def test_a_stalled_command_times_out(monkeypatch):
             await agent.Agent(here, agent.Lines(here)).run("totemctl reload", None)
 
     trio.run(run)
-
-
-def test_an_older_daemon_gets_no_request_that_it_does_not_know(page, session, daemon):
-    assert "too old" in page.ask("/api/v1/status", Authorization="Bearer totemdt1-0").text
-    assert page.ask("/view/network", Authorization=f"Bearer {session}").status == 200
-    assert not {"authenticate", "link_matrix"} & {do for do, _ in daemon.seen}
-    assert "/readyz" in json.loads(page.ask("/api/v1/openapi.json").text)["paths"]
 
 
 def test_logout_ends_the_session(page, session):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from totemd.admin.errors import EXIT_STATUSES, CommandError
 from totemd.client import blocking
-from totemd.client._blocking_connection import BlockingConnection
+from totemd.client._blocking_connection import BlockingConnection, connected
 from totemd.client.api_tokens import ApiToken, authenticate, token_announce
 from totemd.client.errors import Incomplete, Refused, TotemdClientError
 from totemd.client.protocol import ClientProtocol
@@ -96,7 +96,7 @@ class Session(ExitStack):
         def connect(within_s: float = timeout_s) -> BlockingConnection:
             with ExitStack() as on_error:
                 protocol = ClientProtocol(self._name, TOTEMD_FILES)
-                connection = BlockingConnection.connected(self.store_socket, protocol, within_s)
+                connection = connected(BlockingConnection, self.store_socket, protocol, within_s)
                 on_error.callback(connection.close)
                 self._log_in(connection)
                 if self._has_announced:
@@ -176,7 +176,7 @@ class Session(ExitStack):
         """Address a request to a member. None means this node."""
         if node is None or (found := self.member(node)).local:
             return request
-        return Request(request.do, {**request.arguments, "on": found.nodeid}, request.decode, request.needs)
+        return Request(request.do, {**request.arguments, "on": found.nodeid}, request.decode)
 
     def warn(self, text: str) -> None:
         """Add a warning to the operation's result."""

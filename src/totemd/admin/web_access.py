@@ -17,8 +17,7 @@ from totemd.admin.operation import Declaration, Timeout, operation
 from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.files import FileEntry
-from totemd.client.records import Node, as_map
-from totemd.client.requests import Request
+from totemd.client.records import Node
 from totemd.client.versions import cluster_version
 from totemd.config.uidgid import WEB_USER
 from totemd.documents import InvalidDocument, decode, encode
@@ -30,7 +29,6 @@ from totemd.host.addresses import machine_addresses
 from totemd.host.web.authority import PEM, Authority, fingerprint_text, scope_of, widened
 from totemd.host.web.settings import (
     AUTHORITY,
-    FEATURE,
     KEY,
     PORT,
     ROOT,
@@ -236,7 +234,6 @@ def _checked(texts: Sequence[str] | None, *, is_domain: bool) -> Sequence[str] |
 def _current_files(session: Session) -> dict[str, FileEntry]:
     """Return the entries of remote access, including all changes made on any node. This needs root and quorum."""
     try:
-        session.store.call(Request("files_status", {}, as_map, needs=(FEATURE,)))
         session.store.barrier()
         return {entry.path: entry for path in (ROOT, KEY) for entry in _tree(session, path)}
     except Refused as refusal:

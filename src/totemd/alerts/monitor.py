@@ -98,7 +98,7 @@ class AlertMonitor:
     async def run(self, socket: str | None) -> None:
         """Monitor the cluster and deliver alerts until cancelled, reconnecting whenever the daemon is lost.
 
-        Raise Refused if the daemon denies access to this user or is too old.
+        Raise Refused if the daemon denies access to this user.
         """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._deliver_queued)
@@ -316,7 +316,7 @@ def _since_saved(state: Mapping[str, Any], now: float) -> tuple[float, float]:
         steps = ClockSteps()
         steps.observe(state["saved"], state["uptime_s"])
         return boot_time() - state["uptime_s"], steps.observe(now, boot_time())
-    # Only the date tells for how long the host was off. Older releases do not record the boot.
+    # Only the date tells for how long the host was off.
     by_date_s = now - state["saved"]
     at_least_s = boot_time() if state.get("boot") else 0.0
     return max(by_date_s, at_least_s), min(by_date_s, 0.0)

@@ -51,5 +51,5 @@ example:
     revoke.add_argument(
         "--descendants",
         action="store_true",
-        help="also revoke the tokens that it has created, and theirs; creators are recorded since release 0.5",
+        help="also revoke the tokens that it has created, and theirs",
     )

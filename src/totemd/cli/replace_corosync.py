@@ -35,7 +35,6 @@ from totemd.presentation.terminal.command import CommandError, print_result, pro
 
 _STOPPED_STATES: Final = ("inactive", "failed")
 
-_TIDY_UNIT: Final = "totemd-tidy@totemd.service"
 
 _USERS: Final = (*REQUIRING, *WATCHDOG_USERS)
 """The units that are stopped while the daemons are switched."""
@@ -250,8 +249,6 @@ def _install_replacement() -> dict[str, Any]:
     _reload_units()
     enabled = is_enabled(REPLACING_UNIT)
     if _runs(REPLACING_UNIT):
-        # A daemon that an older unit has started lacks this one, and a crash would leave a socket that blocks a start.
-        systemctl("start", "--no-block", _TIDY_UNIT)
         text = (
             f"totemd is already running as {REPLACING_UNIT} and was not restarted. If you have upgraded totemd, "
             "restart that unit: systemctl restart corosync"

@@ -68,9 +68,9 @@ class Subscription(Generic[E]):
     """
 
     def __init__(self, backlog: Backlog, begin: Request[Any], end: Request[None] | None = None) -> None:
-        self.id = 0
-        self.begin = begin
-        self._end = end
+        self._id = 0
+        self._begin = begin
+        self._ending = end
         self._backlog = backlog
         self._queue: deque[tuple[Any, int]] = deque()
         self._wakeup = anyio.Event()
@@ -88,19 +88,19 @@ class Subscription(Generic[E]):
             raise inherited()
 
     @property
-    def end(self) -> Request[None]:
+    def _end(self) -> Request[None]:
         """The request to send to the daemon in order to unsubscribe."""
-        return self._end or requests.untrack(self.id)
+        return self._ending or requests.untrack(self._id)
 
-    def begun(self, value: object) -> None:
+    def _begun(self, value: object) -> None:
         """Queue the subscription's initial events, such as the current membership.
 
         They are decoded from `value`, the daemon's reply to the subscribe request.
         """
-        for event in self.begin.decode(value) or ():
-            self.put(event, EVENT_COST_BYTES)
+        for event in self._begin.decode(value) or ():
+            self._put(event, EVENT_COST_BYTES)
 
-    def put(self, event: Any, cost_bytes: int) -> None:
+    def _put(self, event: Any, cost_bytes: int) -> None:
         """Queue a received event for the application, or pass the event to a callback set with `listen`.
 
         A queued event counts as `cost_bytes` towards the connection's memory limit.
@@ -127,14 +127,14 @@ class Subscription(Generic[E]):
             hear(event)
         self._callback = hear
 
-    def fail(self, failure: TotemdClientError) -> None:
+    def _fail(self, failure: TotemdClientError) -> None:
         """End the subscription: its reader gets the events that are already queued, and then the exception
         `failure`.
         """
         self._failure = failure
         self._wakeup.set()
 
-    def drop(self) -> None:
+    def _drop(self) -> None:
         """Discard the unread events, so that they no longer count towards the connection's memory limit."""
         self._backlog.remove(sum(cost_bytes for _, cost_bytes in self._queue))
         self._queue.clear()
@@ -202,7 +202,7 @@ class Group(Subscription[GroupEvent]):
         deadline (asyncio.timeout, trio.fail_after). If the call is cancelled, the message may still be sent.
         """
         self._check_own()
-        await self._client.persist(requests.cpg_multicast(self.name, data, safe=safe))
+        await self._client._persist(requests.cpg_multicast(self.name, data, safe=safe))
 
     async def post(self, data: bytes, *, safe: bool = False) -> None:
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
@@ -215,17 +215,17 @@ class Group(Subscription[GroupEvent]):
         lost. Call `Client.settle` to confirm that the daemon has accepted all messages.
         """
         self._check_own()
-        await self._client.post(self, data, safe)
+        await self._client._post(self, data, safe)
 
     def post_now(self, data: bytes, *, only: int | None = None) -> bool:
         """Multicast `data` to the group if that is possible without waiting. Return False if nothing was sent.
 
         Pass a node id as `only` to send to just the group members on that node. They receive the message promptly as a
-        `Whispered` event, outside the total order, and delivery is not guaranteed. If a daemon involved does not
-        support `only`, the whole group receives an ordinary multicast instead.
+        `Whispered` event, outside the total order, and delivery is not guaranteed. If that node runs corosync, the
+        whole group receives an ordinary multicast instead.
         """
         self._check_own()
-        return self._client.post_now(self, data, only)
+        return self._client._post_now(self, data, only)
 
     def track(self) -> AbstractAsyncContextManager[Subscription[TrackEvent]]:
         """Add ring membership and quorum events to this process group's event stream, in order with its messages.
@@ -246,8 +246,8 @@ class MergedSubscription(Subscription[E]):
         super().__init__(backlog, begin)
         self._other = other
 
-    def put(self, event: Any, cost_bytes: int) -> None:
-        self._other.put(event, cost_bytes)
+    def _put(self, event: Any, cost_bytes: int) -> None:
+        self._other._put(event, cost_bytes)
 
 
 Tracker = Subscription[TrackEvent]
@@ -260,7 +260,7 @@ It yields Membership, QuorumStatus, ExpectedVotes, Synchronized and, when reconn
 class BaseClient:
     """Connection handling shared by the async clients of totemd and totemd-files. Rejected requests raise Refused."""
 
-    end: ServerInfo = TOTEMD
+    _server: ServerInfo = TOTEMD
 
     def __init__(self, path: str | os.PathLike[str], name: str, *, reconnect: bool) -> None:
         self._path = path
@@ -282,17 +282,17 @@ class BaseClient:
         """The daemon's handshake reply: its version, node id, cluster name, and an id that changes at each restart."""
 
     async def call(self, request: Request[T]) -> T:
-        """Send a request and return its reply. While reconnecting, wait for the connection first."""
+        """Internal: send a request and return its reply. While reconnecting, wait for the connection first."""
         if self._is_inherited():
             async with self._own() as own:
                 return await own.call(request)
         return await (await self._connected()).call(request)
 
-    async def persist(self, request: Request[T]) -> T:
+    async def _persist(self, request: Request[T]) -> T:
         """Send a request and return its reply, retrying for as long as the daemon is busy (error code try_again)."""
         if self._is_inherited():
             async with self._own() as own:
-                return await own.persist(request)
+                return await own._persist(request)
         return await (await self._connected()).persist(request)
 
     def _is_inherited(self) -> bool:
@@ -329,10 +329,10 @@ class BaseClient:
         self._subscriptions.add(subscription)
         try:
             try:
-                await connection.persist(subscription.begin, subscription)
+                await connection.persist(subscription._begin, subscription)
             except anyio.get_cancelled_exc_class():
                 # The daemon may already have accepted the subscription.
-                connection.sinks[subscription.id] = subscription
+                connection.sinks[subscription._id] = subscription
                 raise
             yield subscription
         finally:
@@ -341,18 +341,18 @@ class BaseClient:
                 if self._connection is not None and self._process is this_process():
                     await self._unsubscribe(self._connection, subscription)
             finally:
-                subscription.drop()
+                subscription._drop()
                 subscription._is_closed = True
-                subscription.fail(ConnectionLost("this subscription was closed"))
+                subscription._fail(ConnectionLost("this subscription was closed"))
 
     async def _unsubscribe(self, connection: Connection, subscription: Subscription[Any]) -> None:
-        if connection.sinks.get(subscription.id) is not subscription:
+        if connection.sinks.get(subscription._id) is not subscription:
             return
         try:
             with anyio.move_on_after(UNSUBSCRIBE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
-                await connection.call(subscription.end, at_once=True)
+                await connection.call(subscription._end, at_once=True)
         finally:
-            connection.sinks.pop(subscription.id, None)
+            connection.sinks.pop(subscription._id, None)
 
     async def _run(self, connection: Connection) -> None:
         """Run the connection's IO, reconnecting if that is enabled, until the client is closed or fails permanently."""
@@ -370,14 +370,14 @@ class BaseClient:
             self._failure = failure
             self._set_connection(None)
             for subscription in self._subscriptions:
-                subscription.fail(failure)
+                subscription._fail(failure)
 
     def _report_disconnect(self, connection: Connection) -> None:
         """Queue a "quorum lost" event in each quorum subscription (`track`) active on the lost `connection`."""
         for subscription in self._subscriptions:
-            if connection.sinks.get(subscription.id) is subscription:
-                for event in events_at_disconnect(subscription.begin):
-                    subscription.put(event, EVENT_COST_BYTES)
+            if connection.sinks.get(subscription._id) is subscription:
+                for event in events_at_disconnect(subscription._begin):
+                    subscription._put(event, EVENT_COST_BYTES)
 
     async def _serve(self, connection: Connection) -> TotemdClientError:
         try:
@@ -396,9 +396,9 @@ class BaseClient:
         """Renew all subscriptions after a reconnect, then make the new connection available to waiting requests."""
         for subscription in tuple(self._subscriptions):
             try:
-                await connection.persist(subscription.begin, subscription)
+                await connection.persist(subscription._begin, subscription)
             except Refused as refusal:
-                subscription.fail(refusal)
+                subscription._fail(refusal)
             except TotemdClientError:
                 return
         while ended := [each for each in connection.sinks.values() if each not in self._subscriptions]:
@@ -406,7 +406,7 @@ class BaseClient:
             for sink in ended:
                 assert isinstance(sink, Subscription)
                 await self._unsubscribe(connection, sink)
-                sink.drop()
+                sink._drop()
         self._set_connection(connection)
 
     async def _reopen(self, previous: Welcome, failure: TotemdClientError) -> Connection:
@@ -419,7 +419,7 @@ class BaseClient:
             delay_s = min(2 * delay_s, RECONNECT_DELAY_MAX_S)
             try:
                 connection = await open_connection(
-                    os.fspath(self._path), self._name, self._backlog, self.end, keepalive=self._reconnect
+                    os.fspath(self._path), self._name, self._backlog, self._server, keepalive=self._reconnect
                 )
                 break
             except CannotConnect:
@@ -430,7 +430,7 @@ class BaseClient:
         self.welcome = connection.welcome
         restarted = DaemonRestarted(connection.welcome.incarnation, previous.incarnation, str(failure))
         for subscription in self._subscriptions:
-            subscription.put(restarted, EVENT_COST_BYTES)
+            subscription._put(restarted, EVENT_COST_BYTES)
         return connection
 
     def _set_connection(self, connection: Connection | None) -> None:
@@ -442,7 +442,7 @@ class BaseClient:
 class Client(BaseClient):
     """A connection to the local daemon, created by `open_client`. Rejected requests raise Refused."""
 
-    async def post(self, group: Group, data: bytes, safe: bool) -> None:
+    async def _post(self, group: Group, data: bytes, safe: bool) -> None:
         """Multicast `data` to `group` without waiting for the daemon to confirm that it is queued.
 
         With `safe`, no member delivers the message until every node has received it. This method implements
@@ -451,23 +451,19 @@ class Client(BaseClient):
         if self._is_inherited():
             raise inherited()
         connection = await self._connected()
-        if connection.may_post:
-            self._posted_on = self._posted_on or connection
-            await connection.post(requests.cpg_post(group.name, data, safe=safe))
-        else:
-            await group.multicast(data, safe=safe)
+        self._posted_on = self._posted_on or connection
+        await connection.post(requests.cpg_post(group.name, data, safe=safe))
 
-    def post_now(self, group: Group, data: bytes, only: int | None) -> bool:
+    def _post_now(self, group: Group, data: bytes, only: int | None) -> bool:
         """Send `data` to `group` without waiting. Return False if nothing could be sent.
 
-        If `only` is a node id, the message goes only to the group members on that node. A daemon that does not support
-        such unicasts sends the message to the whole group instead.
+        If `only` is a node id, the message goes only to the group members on that node.
         """
         connection = self._connection
-        if self._is_inherited() or connection is None or not connection.may_post:
+        if self._is_inherited() or connection is None:
             return False
         self._posted_on = self._posted_on or connection
-        if only is not None and connection.may_whisper:
+        if only is not None:
             return connection.post_now(requests.cpg_whisper(group.name, data, only))
         return connection.post_now(requests.cpg_post(group.name, data, safe=False))
 
@@ -539,7 +535,6 @@ class Client(BaseClient):
     config_rollback = awaited(requests.config_rollback)
     config_rotate_key = awaited(requests.config_rotate_key)
     history = awaited(requests.history)
-    history_note = awaited(requests.history_note)
     token_create = awaited(api_tokens.token_create)
     token_list = awaited(api_tokens.token_list)
     token_revoke = awaited(api_tokens.token_revoke)
@@ -599,7 +594,7 @@ async def open_client(
 async def connected(client: C) -> AsyncIterator[C]:
     """Connect the client, and run its socket IO in a background task until the `async with` block ends."""
     connection = await open_connection(
-        os.fspath(client._path), client._name, client._backlog, client.end, keepalive=client._reconnect
+        os.fspath(client._path), client._name, client._backlog, client._server, keepalive=client._reconnect
     )
     client.welcome = connection.welcome
     client._set_connection(connection)

@@ -36,6 +36,7 @@ from totemd.client.records import Welcome
 from totemd.client.requests import Request
 from totemd.client.sockets import new_socket, reset_after_fork, this_process
 
+C = TypeVar("C", bound="BlockingConnection")
 T = TypeVar("T")
 E = TypeVar("E")
 
@@ -110,8 +111,8 @@ class Subscription(Closing, Generic[E]):
         self._refusal: TotemdClientError | None = None
         """Why the subscription was not renewed after a reconnect or a fork. It is raised once the queue is empty."""
         self._is_closed = False
-        self.id = 0
-        self.begin: Request[Any] | None = None
+        self._id = 0
+        self._begin: Request[Any] | None = None
         """The request that asked the daemon for these events, kept for resending after a reconnect; None until sent."""
 
     def _queue_initial_events(self, value: object) -> None:
@@ -136,7 +137,7 @@ class Subscription(Closing, Generic[E]):
         """Remove and return the oldest event. Raise Refused if the subscription has ended."""
         if not self._queue:
             assert self._refusal is not None
-            self._client._subscriptions.pop(self.id, None)
+            self._client._subscriptions.pop(self._id, None)
             raise self._refusal
         event, cost_bytes, _ = self._queue.popleft()
         self._client._queued_bytes -= cost_bytes
@@ -160,31 +161,11 @@ class Subscription(Closing, Generic[E]):
 
     @property
     def _end_request(self) -> Request[None]:
-        return self._end or requests.untrack(self.id)
+        return self._end or requests.untrack(self._id)
 
 
 class BlockingConnection(Closing):
     """Connection handling shared by the blocking clients of totemd and totemd-files."""
-
-    @classmethod
-    def connected(cls, path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> Self:
-        """Connect to the server's socket, exchange hellos and return the client. Raises CannotConnect."""
-        kept = address(path, protocol.end)
-        where = os.fspath(kept)
-        connection = open_socket(where, protocol.end, timeout_s)
-        try:
-            client = cls(connection, protocol, timeout_s)
-        except OSError as error:
-            connection.close()
-            raise CannotConnect(where, why_not_connected(where, error, protocol.end)) from None
-        except ConnectionLost as error:
-            connection.close()
-            raise CannotConnect(where, f"cannot connect to {where}: {error}") from None
-        except BaseException:
-            connection.close()
-            raise
-        client._path = kept
-        return client
 
     def __init__(self, connection: socket.socket, protocol: ClientProtocol, timeout_s: float) -> None:
         self._path: str | os.PathLike[str] = ""
@@ -258,7 +239,7 @@ class BlockingConnection(Closing):
 
     def _reconnect_child(self) -> None:
         """Give a forked child a connection of its own."""
-        own = BlockingConnection.connected(self._path, self._protocol.successor(), self._timeout_s)
+        own = connected(BlockingConnection, self._path, self._protocol.successor(), self._timeout_s)
         self._socket, self._protocol, self.welcome = own._socket, own._protocol, own.welcome
         self._failure, self._is_inherited, self._arrivals = None, False, own._arrivals
         self._watch()
@@ -280,15 +261,10 @@ class BlockingConnection(Closing):
             if self._poll is not None:
                 self._poll.close()
 
-    def _stop_sending(self) -> None:
-        """Tell the server that this client has left. Replies that are under way can still be read."""
-        with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_WR)
-
     def call(
         self, request: Request[T], subscription: Subscription[Any] | None = None, *, timeout_s: float | None = None
     ) -> T:
-        """Send a request and return its reply. `timeout_s` defaults to the connection's timeout.
+        """Internal: send a request and return its reply. `timeout_s` defaults to the connection's timeout.
 
         If the request subscribes to events, pass the `subscription` that should receive them.
         """
@@ -317,7 +293,7 @@ class BlockingConnection(Closing):
     def _round_trip(self, request: Request[T], subscription: Subscription[Any] | None, timeout_s: float) -> T:
         request_id, frame = self._protocol.request(request)
         if subscription is not None:
-            subscription.id, subscription.begin = request_id, request
+            subscription._id, subscription._begin = request_id, request
             self._subscriptions[request_id] = subscription
         protocol, sent_at = self._protocol, time.time()
         try:
@@ -452,11 +428,11 @@ class BlockingConnection(Closing):
 
     def _unsubscribe(self, subscription: Subscription[Any]) -> None:
         try:
-            if self._subscriptions.get(subscription.id) is subscription and self._failure is None:
+            if self._subscriptions.get(subscription._id) is subscription and self._failure is None:
                 with suppress(TotemdClientError):
                     self.call(subscription._end_request)
         finally:
-            self._subscriptions.pop(subscription.id, None)
+            self._subscriptions.pop(subscription._id, None)
             self._queued_bytes -= sum(cost_bytes for _, cost_bytes, _ in subscription._queue)
             subscription._queue.clear()
             subscription._refusal, subscription._is_closed = None, True
@@ -602,6 +578,26 @@ class BlockingConnection(Closing):
 
 Open: TypeAlias = Callable[..., BlockingConnection]
 """The type of a function that connects to totemd-files. Its optional argument overrides the timeout, in seconds."""
+
+
+def connected(kind: type[C], path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> C:
+    """Connect to the server's socket, exchange hellos and return the client. Raises CannotConnect."""
+    kept = address(path, protocol.end)
+    where = os.fspath(kept)
+    connection = open_socket(where, protocol.end, timeout_s)
+    try:
+        client = kind(connection, protocol, timeout_s)
+    except OSError as error:
+        connection.close()
+        raise CannotConnect(where, why_not_connected(where, error, protocol.end)) from None
+    except ConnectionLost as error:
+        connection.close()
+        raise CannotConnect(where, f"cannot connect to {where}: {error}") from None
+    except BaseException:
+        connection.close()
+        raise
+    client._path = kept
+    return client
 
 
 def _milliseconds(timeout_s: float | None) -> float | None:

@@ -89,12 +89,12 @@ class Backlog:
 class Sink(Protocol):
     """The interface through which a connection hands the daemon's events to the subscription that asked for them."""
 
-    id: int
+    _id: int
 
-    def begun(self, value: object) -> None:
+    def _begun(self, value: object) -> None:
         """Handle the daemon's reply to the request that created this subscription."""
 
-    def put(self, event: Any, cost_bytes: int) -> None:
+    def _put(self, event: Any, cost_bytes: int) -> None:
         """Accept one event for the subscription. `cost_bytes` is the memory that it takes while queued."""
 
 
@@ -176,7 +176,7 @@ class Connection:
             raise self.failure
         request_id, frame = self._protocol.request(request)
         if sink is not None:
-            sink.id = request_id
+            sink._id = request_id
             self.sinks[request_id] = sink
         waiter = self._waiters[request_id] = _Waiter()
         sent_at = time.time()
@@ -236,16 +236,6 @@ class Connection:
             self._outbox.append(frame[taken:])
             self._filled.set()
         return taken > 0
-
-    @property
-    def may_post(self) -> bool:
-        """Whether the daemon supports "posts": multicast requests that it replies to only if it rejects them."""
-        return self._protocol.may_post
-
-    @property
-    def may_whisper(self) -> bool:
-        """Whether the daemon can send a process group message to a single node, outside the total order."""
-        return self._protocol.may_whisper
 
     def raise_rejected_post(self) -> None:
         """Raise Refused if the daemon has rejected a multicast sent without waiting for a reply. Each error is
@@ -308,7 +298,7 @@ class Connection:
         if isinstance(incoming, Reply):
             sink = self.sinks.get(incoming.id)
             if sink is not None and incoming.error is None:
-                sink.begun(incoming.value)
+                sink._begun(incoming.value)
             waiter = self._waiters.get(incoming.id)
             if waiter is not None:
                 waiter.reply = incoming
@@ -318,7 +308,7 @@ class Connection:
         elif isinstance(incoming, Pushed):
             sink = self.sinks.get(incoming.of)
             if sink is not None:
-                sink.put(incoming.event, incoming.cost_bytes)
+                sink._put(incoming.event, incoming.cost_bytes)
                 if self._backlog.queued_bytes > QUEUED_BYTES_MAX:
                     raise too_many_events()
         elif isinstance(incoming, Ready):

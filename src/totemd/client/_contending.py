@@ -25,7 +25,7 @@ from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry
 from totemd.host.clock import clock, next_multiple
 from totemd.ownership.rules import RETRY_S, Done, LeaseState
 from totemd.ownership.runners import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
-from totemd.releases import PREVIOUS, Release, is_too_old, release_of
+from totemd.releases import PREVIOUS, is_too_old
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
 """The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""
@@ -78,16 +78,14 @@ async def poll_lease(
                 open_client(socket, name="contender") as client,
                 _announcing(client, entry, failed) as compare_entry,
             ):
-                if "lease_poll" not in client.welcome.features:
-                    raise ProtocolError("the running totemd is too old for services and elections: upgrade it")
                 # Closing the connection leaves the group, without the wait for a reply that `join` has at its end.
-                await client.persist(requests.cpg_join(prefix + instance.encode()))
+                await client._persist(requests.cpg_join(prefix + instance.encode()))
                 lease = LeaseState()
                 polls = _Polls(prefix, instance, timeout_s)
                 while True:
                     compare_entry()
                     sent_at, own = clock(), None if lease.marks is None else marks()
-                    lease = await client.persist(polls.request(own))
+                    lease = await client._persist(polls.request(own))
                     polled(lease, sent_at, clock())
                     if lease.present is None:
                         await anyio.sleep(min(interval(), RETRY_S))
@@ -228,7 +226,7 @@ class Follower:
 
         `trusted(entries)` filters the directory listing. Files that the filter omits are reported with empty content.
 
-        `name` and `role` go into the hello. Stores up to 0.3.0 know a runner only by the default name.
+        `name` and `role` go into the hello.
 
         `prepare(files)` precedes each `observe`, for work that takes too long without a pause. It is not cancelled.
         """
@@ -349,8 +347,7 @@ class Follower:
         return True
 
     async def _read(self, store: AsyncFiles) -> dict[str, tuple[int, bytes]]:
-        # An older store does not say where a transaction ends.
-        self._rewritten = set() if release_of(store.welcome.version) >= Release(0, 5) else None
+        self._rewritten = set()
         try:
             entries = [await store.stat(self._path)]
         except Refused as error:

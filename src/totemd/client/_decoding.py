@@ -3,7 +3,7 @@
 Each field is read from the key of the same name, and checked against its type annotation. Unknown keys are ignored, so
 that newer daemons can add some.
 
-Older daemons may omit a key or send nil. The field then gets its default value. A field without a default gets the
+The daemon may omit a key or send nil. The field then gets its default value. A field without a default gets the
 empty value of its type: None, "", () or {}. If the type has no such value, decoding fails.
 
 The libraries msgspec and cattrs are not used: they would need hooks for these rules, and importing either slows down

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from totemd.client import _plans, files
 from totemd.client._address import Arrival, address
-from totemd.client._blocking_connection import BlockingConnection, Closing, Open, Subscription
+from totemd.client._blocking_connection import BlockingConnection, Closing, Open, Subscription, connected
 from totemd.client._cache.blocking import Cache
 from totemd.client._cache.subtree import STALE_AFTER_S
 from totemd.client._locks.acquisition import NEW_NAME
@@ -63,7 +63,7 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
 def connector(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S, role: str = "") -> Open:
     """Return a function that opens a connection to totemd-files."""
     where, end = address(path, TOTEMD_FILES), TOTEMD_FILES.with_role(role)
-    return lambda within_s=timeout_s: BlockingConnection.connected(where, ClientProtocol(name, end), within_s)
+    return lambda within_s=timeout_s: connected(BlockingConnection, where, ClientProtocol(name, end), within_s)
 
 
 class Files(Closing):
@@ -122,7 +122,7 @@ class Files(Closing):
             return self._connection is not None and self._connection.has_ended()
 
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
-        """Send `request` and return the reply. Build requests with the functions in `totemd.client.files`."""
+        """Internal: send a request from `totemd.client.files` and return its reply."""
         with self._turn:
             connection = self._connection
             if connection is None or not connection._is_idle():
@@ -158,7 +158,6 @@ class Files(Closing):
 
     # These methods take their signatures and docstrings from `files`.
     status = answered(files.status)
-    survey = answered(files.survey)
     stat = answered(files.stat)
     get = answered(files.get)
     change = answered(files.change)
@@ -174,12 +173,8 @@ class Files(Closing):
     old_versions = answered(files.old_versions)
     old_content = answered(files.old_content)
     set_limits = answered(files.set_limits)
-    forget = answered(files.forget)
-    go_on = answered(files.go_on)
-    continue_above = answered(files.continue_above)
     verify = answered(files.verify)
     log = answered(files.log)
-    say = answered(files.say)
     values = answered(files.values)
     set_value = answered(files.set_value)
 

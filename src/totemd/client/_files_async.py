@@ -39,26 +39,26 @@ class AsyncWatch(Subscription[FileChange]):
         super().__init__(client._backlog, files.watch(path, since=since))
         self._path = path
 
-    def begun(self, value: object) -> None:
+    def _begun(self, value: object) -> None:
         """Handle the server's confirmation that it has started watching for file changes.
 
         `value` holds the sequence number of the latest change. After a reconnect, the watch can resume from that
         number.
         """
         # Any missed changes arrived before this reply.
-        self._resume_from(self.begin.decode(value))
+        self._resume_from(self._begin.decode(value))
 
-    def put(self, event: Any, cost_bytes: int) -> None:
+    def _put(self, event: Any, cost_bytes: int) -> None:
         """Queue a file change received from the server, for the application to read. Called by the connection.
 
         The change's sequence number is saved so that watching can resume from there after a reconnect.
         """
         if not isinstance(event, DaemonRestarted):
-            super().put(event, cost_bytes)
+            super()._put(event, cost_bytes)
             self._resume_from(event.version)
 
     def _resume_from(self, version: int) -> None:
-        self.begin = files.watch(self._path, since=version)
+        self._begin = files.watch(self._path, since=version)
 
 
 class AsyncFiles(BaseClient):
@@ -68,15 +68,13 @@ class AsyncFiles(BaseClient):
     Later requests wait for the client to reconnect.
     """
 
-    end = TOTEMD_FILES
-
     def __init__(self, path: str | os.PathLike[str], name: str, *, reconnect: bool, role: str = "") -> None:
-        self.end = TOTEMD_FILES.with_role(role)
+        self._server = TOTEMD_FILES.with_role(role)
         super().__init__(path, name, reconnect=reconnect)
         self._keeper = Keeper(connector(path, name))
 
     async def call(self, request: Request[T]) -> T:
-        """Send a request from `totemd.client.files` and return its reply."""
+        """Internal: send a request from `totemd.client.files` and return its reply."""
         if self._is_inherited():
             async with self._own() as own:
                 return await own.call(request)
@@ -86,7 +84,7 @@ class AsyncFiles(BaseClient):
                 connection = await self._connected()
             if waiting.cancelled_caught or connection is None:
                 raise NotSent(
-                    f"{self.end.called} did not come back within {timeout_s:g} s: {request.do!r} was not sent"
+                    f"{self._server.called} did not come back within {timeout_s:g} s: {request.do!r} was not sent"
                 )
         return await connection.call(request, timeout_s=timeout_s)
 
@@ -109,7 +107,6 @@ class AsyncFiles(BaseClient):
 
     # These methods take their signatures and docstrings from `files`.
     status = awaited(files.status)
-    survey = awaited(files.survey)
     stat = awaited(files.stat)
     get = awaited(files.get)
     change = awaited(files.change)
@@ -125,12 +122,8 @@ class AsyncFiles(BaseClient):
     old_versions = awaited(files.old_versions)
     old_content = awaited(files.old_content)
     set_limits = awaited(files.set_limits)
-    forget = awaited(files.forget)
-    go_on = awaited(files.go_on)
-    continue_above = awaited(files.continue_above)
     verify = awaited(files.verify)
     log = awaited(files.log)
-    say = awaited(files.say)
     values = awaited(files.values)
     set_value = awaited(files.set_value)
 

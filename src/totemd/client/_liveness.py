@@ -12,7 +12,7 @@ from totemd.client.records import QuorumStatus, decode_current
 KEEPALIVE: Final = "keepalive"
 """The protocol's name for keepalives, the periodic events that show a client that the daemon is not frozen.
 
-The same string names the event, the daemon's feature, and the `track` argument that turns keepalives on.
+The same string names the event, and the `track` argument that turns keepalives on.
 """
 
 

@@ -77,8 +77,8 @@ class ReconnectingConnection(BlockingConnection):
         if self._failure is None:
             for ident, subscription in self._subscriptions.items():
                 # Subscriptions of an earlier connection were notified when that connection ended.
-                if ident >= self._protocol.first_id and subscription.begin is not None:
-                    for event in events_at_disconnect(subscription.begin):
+                if ident >= self._protocol.first_id and subscription._begin is not None:
+                    for event in events_at_disconnect(subscription._begin):
                         subscription._put(event, 0)
         return super()._fail(error)
 
@@ -172,12 +172,12 @@ class ReconnectingConnection(BlockingConnection):
         Return False if the daemon is busy and the caller must retry, otherwise True. If the daemon rejects the
         subscription, the application gets the error when it reads the events.
         """
-        assert subscription.begin is not None
+        assert subscription._begin is not None
         self._ready = False
         try:
-            self._round_trip(subscription.begin, subscription, self._timeout_s)
+            self._round_trip(subscription._begin, subscription, self._timeout_s)
         except TotemdClientError as error:
-            subscription.id = ident
+            subscription._id = ident
             if isinstance(error, TryAgain):
                 return False
             if not isinstance(error, Refused):

@@ -4,8 +4,8 @@ import os
 from typing import Final
 
 from totemd.client._decoding import decode, decode_list, expect_map
-from totemd.client.errors import Refused, Rejected
-from totemd.client.records import Welcome, nothing
+from totemd.client.errors import Refused
+from totemd.client.records import nothing
 from totemd.client.requests import Request
 from totemd.record import record
 
@@ -23,12 +23,6 @@ class ApiToken:
     expires: int | None
     session: bool
     """Whether the token is valid only on this node, until its daemon restarts."""
-
-
-def check_support(welcome: Welcome) -> None:
-    """Raise Refused if the daemon that sent `welcome` is too old for API tokens."""
-    if "api_tokens" not in welcome.features:
-        raise Rejected("not_supported", "the running daemon is too old for API tokens: upgrade and restart it")
 
 
 def token_create(name: str, role: str, ttl_s: int | None = None, *, session: bool = False) -> Request[str]:
@@ -75,7 +69,4 @@ def token_announce(operation: str, text: str) -> Request[None]:
 
 def has_expired(refusal: Refused) -> bool:
     """Return whether a token was refused only because of its date."""
-    if refusal.detail:
-        return refusal.detail == "expired"
-    # Daemons up to 0.5.0 send no detail.
-    return refusal.message.startswith("the API token is expired:")
+    return refusal.detail == "expired"

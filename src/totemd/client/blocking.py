@@ -23,15 +23,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from totemd.client import api_tokens, requests
-from totemd.client._blocking_connection import BlockingConnection, Subscription
+from totemd.client._blocking_connection import BlockingConnection, Subscription, connected
 from totemd.client._methods import answered
 from totemd.client._reconnecting import ReconnectingConnection
 from totemd.client.errors import (
-    CannotConnect,
     ConnectionLost,
-    CutOff,
-    ProtocolError,
-    Refused,
     TotemdClientError,
     TryAgain,
 )
@@ -48,19 +44,7 @@ from totemd.client.records import (
 )
 from totemd.client.sockets import this_process
 
-__all__ = [
-    "BlockingClient",
-    "BlockingGroup",
-    "CannotConnect",
-    "ConnectionLost",
-    "CutOff",
-    "ProtocolError",
-    "Refused",
-    "Subscription",
-    "TotemdClientError",
-    "TryAgain",
-    "connect",
-]
+__all__ = ["BlockingClient", "BlockingGroup", "Subscription", "TotemdClientError", "connect"]
 
 ANSWER_TIMEOUT_S = 10.0
 """Default timeout for the daemon's reply. A healthy daemon replies within milliseconds."""
@@ -95,8 +79,8 @@ def connect(
     Raises CannotConnect, ProtocolError or Refused ("access").
     """
     if reconnect:
-        return _ReconnectingClient.connected(path, ClientProtocol(name, keepalive=True), timeout_s)
-    return BlockingClient.connected(path, ClientProtocol(name), timeout_s)
+        return connected(_ReconnectingClient, path, ClientProtocol(name, keepalive=True), timeout_s)
+    return connected(BlockingClient, path, ClientProtocol(name), timeout_s)
 
 
 class BlockingGroup(Subscription[Delivered | MembersChanged]):
@@ -135,11 +119,8 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
             self._check_own()
             client._raise_rejected_post()
             client._ensure_connected(timeout_s)
-            if client._protocol.may_post:
-                client._posted_on = client._posted_on or client._protocol
-                client._push(client._protocol.post(requests.cpg_post(self.name, data, safe=safe)), timeout_s)
-                return
-        self.multicast(data, safe=safe, timeout_s=timeout_s)
+            client._posted_on = client._posted_on or client._protocol
+            client._push(client._protocol.post(requests.cpg_post(self.name, data, safe=safe)), timeout_s)
 
     def _check_own(self) -> None:
         if self._process is not this_process():
@@ -199,7 +180,6 @@ class BlockingClient(BlockingConnection):
     config_rollback = answered(requests.config_rollback, timeout_s=CHANGE_TIMEOUT_S)
     config_rotate_key = answered(requests.config_rotate_key, timeout_s=CHANGE_TIMEOUT_S)
     history = answered(requests.history)
-    history_note = answered(requests.history_note)
     token_create = answered(api_tokens.token_create)
     token_list = answered(api_tokens.token_list)
     token_revoke = answered(api_tokens.token_revoke)

@@ -48,7 +48,7 @@ class ConnectionLost(TotemdClientError):
     """The connection ended for `reason`. Requests in flight may or may not have been executed.
 
     For a write to the shared files, pass `change` to `outcome` on the same node to learn which. It is None for other
-    requests, and if totemd-files is too old.
+    requests.
     """
 
     change: str | None = None
@@ -82,7 +82,7 @@ class Refused(TotemdClientError):
     """
 
     detail: str = ""
-    """For the code "security", the state of the API token: "unknown", "revoked" or "expired". Empty up to 0.5.0."""
+    """For the code "security", the state of the API token: "unknown", "revoked" or "expired"."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{message} ({code})" if message else code)

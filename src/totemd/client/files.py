@@ -138,8 +138,7 @@ class FileChange:
     - "rights": the mode or ownership changed.
     - "all": the individual changes cannot be reported, so the client must read everything again.
 
-    `ends_transaction` is false if this watch has more changes of the same transaction to report. Stores before
-    release 0.5 do not tell, and it is then always true.
+    `ends_transaction` is false if this watch has more changes of the same transaction to report.
     """
 
     version: int
@@ -389,17 +388,15 @@ def status() -> Request[dict[str, Any]]:
 def survey(*, routine: bool = False) -> Request[dict[str, Any]]:
     """Ask all nodes for the health of their file replicas and disks, and return the reports received so far.
 
-    With `routine`, a large cluster reuses its reports for up to 14 s. A store of release 0.4 refuses that.
+    With `routine`, a large cluster reuses its reports for up to 14 s.
     """
-    return Request("files_survey", {"routine": True} if routine else {}, records.as_map)
+    return Request("files_survey", {"routine": routine}, records.as_map)
 
 
-def _read(
-    do: str, arguments: dict[str, object], decode: Callable[[object], T], consistent: bool, needs: tuple[str, ...] = ()
-) -> Request[T]:
+def _read(do: str, arguments: dict[str, object], decode: Callable[[object], T], consistent: bool) -> Request[T]:
     if not consistent:
-        return Request(do, arguments, decode, needs)
-    return Request(do, {**arguments, "consistent": True, "timeout_s": TIMEOUT_S}, decode, (*needs, "consistent_reads"))
+        return Request(do, arguments, decode)
+    return Request(do, {**arguments, "consistent": True, "timeout_s": TIMEOUT_S}, decode)
 
 
 def stat(path: str | int, *, consistent: bool = False) -> Request[FileEntry]:
@@ -439,7 +436,7 @@ def tree_part(path: str | int = "/", *, consistent: bool = False, cursor: int = 
         return FileTree(_version(value), found), int(_field(value, "cursor"))
 
     arguments: dict[str, object] = {"path": path, "cursor": cursor} if cursor else {"path": path}
-    return _read("files_read", arguments, decode, consistent, ("read_tree",))
+    return _read("files_read", arguments, decode, consistent)
 
 
 def entries(path: str | int = "/", *, whole: bool = False, after: str = "", consistent: bool = False) -> Request[Part]:
@@ -523,13 +520,8 @@ def change(
             "split it into several smaller changes",
         )
     sent = [dict(step) for step in steps]
-    needs = {"conditions" if one.get("do") == "check" else "leased_files" for one in sent if _is_extended(one)}
     wanted = {"steps": sent, "timeout_s": timeout_s, "caller": list(caller) or None}
-    return Request("files_change", wanted, _version, tuple(needs))
-
-
-def _is_extended(step: Mapping[str, object]) -> bool:
-    return "lock" in step or step.get("do") == "check"
+    return Request("files_change", wanted, _version)
 
 
 def put(
@@ -725,8 +717,7 @@ def go_on(*, timeout_s: float = TIMEOUT_S, above: int = 0) -> Request[int]:
     Writes that only the offline replicas had are lost. Returns the file system's version (change counter). Raises
     Refused if a majority is online. All later versions and fencing tokens are also higher than `above`.
     """
-    # Older stores do not know the argument.
-    return Request("files_go_on", {"timeout_s": timeout_s, **({"version": above} if above else {})}, _version)
+    return Request("files_go_on", {"timeout_s": timeout_s, "version": above}, _version)
 
 
 def continue_above(version: int = 0, time_ns: int = 0, *, timeout_s: float = TIMEOUT_S) -> Request[int]:
@@ -781,18 +772,18 @@ def lock_acquire(name: str, lease_ms: int, *, wait_s: float = 0.0, ticket: int |
     wanted = {"name": name, "lease_ms": lease_ms, "wait_s": wait_s}
     if ticket is None:
         return Request("lock_acquire", wanted, _token)
-    return Request("lock_acquire", {**wanted, "ticket": ticket}, _token, ("lock_tickets",))
+    return Request("lock_acquire", {**wanted, "ticket": ticket}, _token)
 
 
 def lock_withdraw(name: str, ticket: int, *, timeout_s: float = TIMEOUT_S) -> Request[None]:
     """Undo the `lock_acquire` with this ticket: end its wait, or release the lock if it was granted."""
     wanted = {"name": name, "ticket": ticket, "timeout_s": timeout_s}
-    return Request("lock_withdraw", wanted, records.nothing, ("lock_tickets",))
+    return Request("lock_withdraw", wanted, records.nothing)
 
 
 def candidate_present(group: bytes) -> Request[bool]:
     """Return whether this node has quorum and the process group of an election's candidate has a member."""
-    return Request("candidate_present", {"group": group}, lambda value: bool(_field(value, "present")), ("candidates",))
+    return Request("candidate_present", {"group": group}, lambda value: bool(_field(value, "present")))
 
 
 def lock_renew(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Request[int]:
@@ -806,7 +797,7 @@ def lock_renew(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Reques
 def lock_extend(locks: Sequence[tuple[str, int]], *, timeout_s: float = TIMEOUT_S) -> Request[tuple[bool, ...]]:
     """Renew those of `locks`, given by name and fencing token, that the store can renew without the other nodes.
 
-    Return for each whether it was renewed. The others need `lock_renew`. Stores up to 0.5.0 answer "bad_request".
+    Return for each whether it was renewed. The others need `lock_renew`.
     """
 
     def decode(value: object) -> tuple[bool, ...]:

@@ -41,15 +41,6 @@ _NO_QUORUM: Final = QuorumStatus(quorate=False, ring=NO_RING, expected_votes=0, 
 POST: Final = 0
 """The request id of every fire-and-forget request ("post"). The daemon replies to those only on error."""
 
-QUIET: Final = "quiet"
-"""The feature name by which the daemon tells a new client that it can accept multicasts without acknowledging each."""
-
-WHISPER: Final = "whisper"
-"""The feature name by which the daemon tells a new client that it can send a cpg message to a single node.
-
-Such a message is a unicast, outside the total order.
-"""
-
 
 @record
 class ServerInfo:
@@ -199,14 +190,10 @@ class ClientProtocol:
         return encode_frame({"hello": hello})
 
     def request(self, request: Request[Any]) -> tuple[int, bytes]:
-        """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if the request is too
-        large, and Refused (not_supported) if the server is too old for it.
-        """
-        for feature in request.needs:
-            self.require(feature)
+        """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if it is too large."""
         request_id = self._next_id
         self._next_id += 1
-        if self._liveness is not None and self.welcome is not None and KEEPALIVE in self.welcome.features:
+        if self._liveness is not None:
             if request.do == "track":
                 self._liveness.add(request_id)
                 request = Request(request.do, {**request.arguments, KEEPALIVE: True}, request.decode)
@@ -215,15 +202,6 @@ class ClientProtocol:
         if ledger := LEDGER.get():
             ledger.unanswered[self, request_id] = request.do
         return request_id, _encode(request_id, request)
-
-    def require(self, feature: str) -> None:
-        """Raise Refused (not_supported) unless the server's hello lists `feature`."""
-        if self.welcome is not None and feature not in self.welcome.features:
-            raise Rejected(
-                "not_supported",
-                f"the running {self.end.program} {self.welcome.version} lacks the feature {feature!r}: "
-                f"upgrade totemd on this node, and restart {self.end.program}",
-            )
 
     @property
     def silence_timeout_s(self) -> float | None:
@@ -241,16 +219,6 @@ class ClientProtocol:
     def post(self, request: Request[None]) -> bytes:
         """Encode a fire-and-forget request, to which the daemon replies only on error. Return the bytes to send."""
         return _encode(POST, request)
-
-    @property
-    def may_post(self) -> bool:
-        """Whether the daemon lets clients send multicasts without getting a confirmation for each one."""
-        return self.welcome is not None and QUIET in self.welcome.features
-
-    @property
-    def may_whisper(self) -> bool:
-        """Whether the daemon can send a process group message to a single node, outside the total order."""
-        return self.welcome is not None and WHISPER in self.welcome.features
 
     def append(self, data: bytes) -> None:
         """Buffer bytes received from the socket."""

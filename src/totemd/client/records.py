@@ -98,7 +98,7 @@ class Member:
     hearing: Hearing | None = None
     """Latency and packet loss between the local node and this member.
 
-    None for the local node, for non-members, and if any node of the ring runs corosync or an older totemd.
+    None for the local node, for non-members, and if any node of the ring runs corosync.
     """
     version: Annotated[str | None, IfEmpty(None)] = None
     """The totemd version that this member runs. None if it runs corosync or does not announce its version."""
@@ -202,7 +202,7 @@ class ClusterWarning:
     nodes: tuple[NodeId, ...]
     text: str
     problem: str = ""
-    """The part of `text` that describes the problem. Older daemons do not send it."""
+    """The part of `text` that describes the problem."""
     remedy: str = ""
     """The part of `text` that says what to do, if there is one."""
     mentions: Mentions = ()
@@ -250,7 +250,7 @@ class FailureTimeout:
     without_lease: tuple[NodeId, ...]
     """The members that do not use quorum leases, under which a vote counts only while its node keeps renewing it.
 
-    They run corosync or an older totemd, or have turned off totemd's failure detector with `silence: 0` in
+    They run corosync, or have turned off totemd's failure detector with `silence: 0` in
     corosync.conf. See `QuorumLease`.
     """
     pending: bool = False
@@ -331,14 +331,14 @@ class Cause:
 
 @record
 class LastChange:
-    """The reason for the last membership change and its age in seconds. Older daemons report no `cause`."""
+    """The reason for the last membership change and its age in seconds."""
 
     reason: str
     ring: Annotated[RingId, IfEmpty(NO_RING)]
     time_ago_s: float
     cause: Cause | None = None
     summary: str = ""
-    """The short form of `reason`. Older daemons report none."""
+    """The short form of `reason`."""
     mentions: Mentions = ()
     """Where `summary` refers to nodes: for each place its start, its end and the node ids."""
 
@@ -469,7 +469,7 @@ class HostFacts:
     web_certificate_s: float | None = None
     """The time until the certificate of the running web UI expires; negative once it has."""
     conditions: "tuple[HistoryEvent, ...] | None" = None
-    """The faults that only this member sees, each in the form of its history event. Older daemons report None."""
+    """The faults that only this member sees, each in the form of its history event."""
     shared_memory_error: str = ""
     """Why clients of corosync's libraries cannot get their buffers."""
     refused_client: str = ""
@@ -482,14 +482,14 @@ class HostFacts:
     api_token_s: float | None = None
     """The time until the next API token expires, among those that were created for 30 days or more."""
     short_of_cpu: bool | None = None
-    """Whether a lack of CPU time has delayed the daemon in the last 90 s. Older daemons report None."""
+    """Whether a lack of CPU time has delayed the daemon in the last 90 s."""
     slow_clients: tuple[SlowClient, ...] | None = None
-    """The clients that read too slowly. Older daemons report None."""
+    """The clients that read too slowly."""
 
 
 @record
 class HostReport:
-    """A member's latest report. corosync and older totemd versions make none."""
+    """A member's latest report. corosync makes none."""
 
     nodeid: NodeId
     age_s: float | None
@@ -502,7 +502,7 @@ class HostReport:
 class MemberRecord:
     """What all members of the ring agree on about one member.
 
-    Without the capability "record", the member runs corosync or a release up to 0.3.0, and has no entries.
+    Without the capability "record", the member runs corosync, and has no entries.
     """
 
     nodeid: NodeId
@@ -637,7 +637,7 @@ class Status:
     syncing: Annotated[bool, IfEmpty(False)]
     provider: Annotated[str | None, IfEmpty(None)]
     quorate: bool
-    votes: Annotated[Votes, IfEmpty(Votes(0, 0, 0, 0))]  # older daemons send nil without a quorum provider
+    votes: Annotated[Votes, IfEmpty(Votes(0, 0, 0, 0))]
     """The expected, highest expected, total and quorum vote counts. All are 0 if no quorum provider is configured."""
     flags: tuple[str, ...]
     members: tuple[Member, ...]
@@ -645,13 +645,13 @@ class Status:
     forced: ForcedVotes | None = None
     """An administrator's override of the expected votes, or None if there is none."""
     configuration: ConfigurationInForce | None = None
-    """The active configuration. None if the daemon is too old to report it."""
+    """The active configuration."""
     refused_by: tuple[Refusal, ...] = ()
     warnings: tuple[ClusterWarning, ...] = ()
     kept_out: KeptOut | None = None
     """Why this node is staying out of the cluster by its own decision, such as an MTU problem. Normally None."""
     failure_timeout: FailureTimeout | None = None
-    """How long a host may be unreachable before it is declared failed. None if the daemon is too old to report this."""
+    """How long a host may be unreachable before it is declared failed."""
     lease: QuorumLease | None = None
     """The state of the quorum leases: short, renewable grants by which members let this node count their votes.
 
@@ -667,7 +667,7 @@ class Status:
     sync_waits_for: tuple[NodeId, ...] = ()
     """The members that service synchronization, which follows each membership change, is still waiting for."""
     vitals: Vitals | None = None
-    """Measurements for the health checks. None if the daemon is too old to report them."""
+    """Measurements for the health checks."""
     paths: tuple[PathEvidence, ...] = ()
     """Probe results for absent nodes and suspect members. Empty in a healthy cluster."""
     witness: WitnessStatus | None = None
@@ -678,12 +678,9 @@ class Status:
     While it is set, highly available services do not fail over automatically.
     """
     service_runners: Mapping[str, NodeId] | None = None
-    """Maps the instance id of each connected totemd-services process to the node on which it runs.
-
-    None if the daemon is too old to report this.
-    """
+    """Maps the instance id of each connected totemd-services process to the node on which it runs."""
     cluster_version: ClusterVersion | None = None
-    """The oldest release in the cluster, which decides the features in use. None if the daemon is too old."""
+    """The oldest release in the cluster, which decides the features in use."""
 
 
 def sees_peer(status: Status) -> bool:
@@ -696,7 +693,7 @@ class Membership:
     """An event that reports a change of the ring's membership.
 
     `kind` is "regular" or "transitional". A transitional membership lists only the nodes that move from the old ring to
-    the new one together. `cause` is None if the daemon is too old to report it.
+    the new one together.
     """
 
     kind: Annotated[str, IfEmpty("regular")]
@@ -707,7 +704,7 @@ class Membership:
     reason: str
     cause: Cause | None = None
     summary: str = ""
-    """The short form of `reason`, in a regular membership. Older daemons report none."""
+    """The short form of `reason`, in a regular membership."""
     mentions: Mentions = ()
     """Where `summary` refers to nodes: for each place its start, its end and the node ids."""
 
@@ -1017,7 +1014,6 @@ def decode_event(name: str, data: object) -> Event | None:
 
 def decode_reloaded(value: object) -> Reloaded:
     """Decode the daemon's reply to a configuration reload request."""
-    # totemd 0.1.0 does not report the other nodes' results, so its reply gives empty node lists.
     refusals = decode_list(Refusal, value, "refused")
     return decode(Reloaded, value, refused=tuple((refusal.nodeid, refusal.reason) for refusal in refusals))
 

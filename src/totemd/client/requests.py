@@ -34,15 +34,12 @@ T = TypeVar("T")
 class Request(Generic[T]):
     """A request to the server: the operation's name (`do`), its `arguments`, and the function that decodes its reply.
 
-    `decode` raises ProtocolError if the reply is malformed. `needs` lists the features that the server must have.
+    `decode` raises ProtocolError if the reply is malformed.
     """
 
-    __slots__ = ("arguments", "decode", "do", "needs")
+    __slots__ = ("arguments", "decode", "do")
 
-    def __init__(
-        self, do: str, arguments: Mapping[str, object], decode: Callable[[object], T], needs: tuple[str, ...] = ()
-    ) -> None:
-        self.needs = needs
+    def __init__(self, do: str, arguments: Mapping[str, object], decode: Callable[[object], T]) -> None:
         self.do = do
         self.arguments = arguments
         self.decode = decode
@@ -85,7 +82,7 @@ def link_matrix() -> Request[tuple[records.LinkMeasurement, ...]]:
 
 
 def member_records() -> Request[tuple[records.MemberRecord, ...]]:
-    """Return the record of each member of the ring. Daemons up to release 0.3.0 refuse the request."""
+    """Return the record of each member of the ring."""
     return Request("member_records", {}, records.decode_member_records)
 
 
@@ -99,7 +96,7 @@ def member_entry_set(name: str, value: bytes | str | None) -> Request[None]:
 
 
 def ask(topic: str, data: bytes, nodes: Iterable[NodeId] | None, timeout_s: float) -> Request[tuple[Answer, ...]]:
-    """Ask `nodes`, or all members, and return an entry for each. Daemons up to release 0.3.0 refuse the request."""
+    """Ask `nodes`, or all members, and return an entry for each."""
     listed = None if nodes is None else pack_nodes(tuple(nodes))
     wanted = {"topic": topic, "data": data, "nodes": listed, "timeout_ms": max(1, round(timeout_s * 1000))}
     return Request("ask", wanted, lambda value: _decoding.decode_list(Answer, value, "answers"))
@@ -118,9 +115,9 @@ def question_answer(ident: int, data: bytes) -> Request[None]:
 def hosts(*, routine: bool = False) -> Request[tuple[records.HostReport, ...]]:
     """Return the members' latest reports on their hosts, and ask for new ones, which a later call returns.
 
-    With `routine`, a large cluster reuses its reports for up to 14 s. A daemon of release 0.4 refuses that.
+    With `routine`, a large cluster reuses its reports for up to 14 s.
     """
-    return Request("hosts", {"routine": True} if routine else {}, records.decode_hosts)
+    return Request("hosts", {"routine": routine}, records.decode_hosts)
 
 
 def flight_record() -> Request[dict[str, Any]]:
@@ -163,10 +160,6 @@ def set_votes(nodeid: NodeId, votes: int) -> Request[None]:
     return Request("votes", {"nodeid": nodeid, "votes": votes}, records.nothing)
 
 
-votes = set_votes
-"""The name of `set_votes` in version 0.1.0, kept for compatibility."""
-
-
 def cancel_wait_for_all() -> Request[None]:
     """Stop requiring all nodes to be seen before quorum is granted (quorum.wait_for_all), until the daemon restarts."""
     return Request("cancel_wait_for_all", {}, records.nothing)
@@ -176,7 +169,7 @@ def cpg_join(group: str | bytes, *, needs_confirmation: bool = True) -> Request[
     """Join a process group.
 
     Without `needs_confirmation`, the ring does not acknowledge the member's messages, and a node that is cut off may
-    deliver any number of them. Daemons before 0.5.0 refuse that.
+    deliver any number of them.
     """
     arguments: dict[str, object] = {"group": _name(group)}
     if not needs_confirmation:
@@ -222,20 +215,12 @@ def cpg_groups() -> Request[tuple[GroupInfo, ...]]:
     return Request("cpg_groups", {}, records.decode_groups)
 
 
-def _with_map_name(arguments: dict[str, object], map_name: str) -> dict[str, object]:
-    """Return the `arguments` of a cmap request, with the choice of map ("icmap" or "stats") added."""
-    # The name of the default map, "icmap", is left out, because older daemons do not accept the argument.
-    return arguments if map_name == "icmap" else {**arguments, "map": map_name}
-
-
 def cmap_get(key: str, map_name: str = "icmap") -> Request[CmapValue]:
     """Return one key of the configuration map, or of the statistics if `map_name` is "stats".
 
     Raises Refused ("not_exist") if the key does not exist.
     """
-    return Request(
-        "cmap_get", _with_map_name({"key": key}, map_name), lambda value: records.decode_cmap_value(value, key)
-    )
+    return Request("cmap_get", {"key": key, "map": map_name}, lambda value: records.decode_cmap_value(value, key))
 
 
 def cmap_set(key: str, value: Scalar, type_name: str | None = None) -> Request[None]:
@@ -258,11 +243,11 @@ def cmap_adjust(key: str, step: int) -> Request[None]:
 
 def cmap_list(prefix: str = "", map_name: str = "icmap") -> Request[tuple[CmapValue, ...]]:
     """Return all cmap keys that start with `prefix`, with their values."""
-    return Request("cmap_list", _with_map_name({"prefix": prefix}, map_name), records.decode_cmap_list)
+    return Request("cmap_list", {"prefix": prefix, "map": map_name}, records.decode_cmap_list)
 
 
 def cmap_track(prefix: str, *, exact: bool = False, map_name: str = "icmap") -> Request[None]:
-    return Request("cmap_track", _with_map_name({"prefix": prefix, "exact": exact}, map_name), records.nothing)
+    return Request("cmap_track", {"prefix": prefix, "exact": exact, "map": map_name}, records.nothing)
 
 
 def kill(nodeid: NodeId, reason: str = "") -> Request[None]:
@@ -339,9 +324,7 @@ def lease_poll(prefix: bytes, instance: str, timeout_s: float, marks: int | None
     - `prefix` names the election.
     - `instance` is the caller's unique id. The caller must first join the cpg group named `prefix` + `instance`.
     - `timeout_s` is the time allowed until the next poll. If that poll is late, the daemon closes the connection.
-    - `marks` are a runner's marks for shutdowns. Only a daemon whose replies have marks accepts them.
-
-    Requires a daemon with the feature "lease_poll".
+    - `marks` are a runner's marks for shutdowns.
     """
     arguments = {"prefix": prefix, "instance": instance, "timeout_ms": round(timeout_s * 1000)}
     if marks is not None:
@@ -368,8 +351,7 @@ def reload(*, local: bool = False) -> Request[records.Reloaded]:
 
     Raises Refused ("failed_operation"), with the reason, if this node's file is invalid.
     """
-    # Omit the default: a daemon still running from before an upgrade does not accept the argument.
-    return Request("reload", {"local": True} if local else {}, records.decode_reloaded)
+    return Request("reload", {"local": local}, records.decode_reloaded)
 
 
 def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1, uses: int = 1) -> Request[dict[str, Any]]:
@@ -377,9 +359,8 @@ def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1, use
 
     Returns a map with `ticket`, `id`, `expires` (Unix time) and `contacts`.
     """
-    # Daemons without the feature `ticket_uses` reject the argument.
-    more = {} if uses == 1 else {"uses": uses}
-    return Request("cluster_invite", {"ttl_s": ttl_s, "node_name": node_name, "votes": votes, **more}, records.as_map)
+    arguments = {"ttl_s": ttl_s, "node_name": node_name, "votes": votes, "uses": uses}
+    return Request("cluster_invite", arguments, records.as_map)
 
 
 def cluster_invite_replacement(node: str, ttl_s: int) -> Request[dict[str, Any]]:
@@ -454,7 +435,7 @@ def cluster_set_node(
     """Change a node's address, name or votes. `node` is the node's current name or id.
 
     `link` is the number of the link to which `address` applies. With `force`, the address is set even if it fails the
-    network test. Requires a daemon with the feature "node_set".
+    network test.
 
     Returns a map with these keys:
 
@@ -555,8 +536,7 @@ def history_note(
 ) -> Request[None]:
     """Add an event to the cluster history. This request is meant for totemd's own programs, such as totemd-files.
 
-    The daemon prefixes `text` with "node N", where N is this node's id. `service` needs the feature "note_service",
-    and `details` a daemon of release 0.6.
+    The daemon prefixes `text` with "node N", where N is this node's id.
     """
     about = {"service": service} if service else {}
     if details:

@@ -48,7 +48,6 @@ def departure(done: "Departure") -> str:
 
 
 def _advice(done: "Removal") -> str:
-    # Older daemons send no advice.
     text = f"\n{done.advice}." if done.advice else ""
     if done.secrets:
         text += "\nReplace the secrets in these shared files, because the removed node may have seen them:"

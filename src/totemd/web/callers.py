@@ -8,7 +8,7 @@ import trio
 
 from totemd.client import AsyncFiles, Client, open_client
 from totemd.client._async import connected
-from totemd.client.api_tokens import TOKEN_PREFIX, authenticate, check_support, has_expired
+from totemd.client.api_tokens import TOKEN_PREFIX, authenticate, has_expired
 from totemd.client.errors import ConnectionLost, Refused
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
@@ -92,7 +92,6 @@ async def verify_token(secret: str, daemon_socket: str | None) -> Caller:
         raise Refused(UNAUTHENTICATED, "missing or invalid API token: create one with totemctl token create")
     with trio.move_on_after(REPLY_TIMEOUT_S):
         async with open_client(daemon_socket, name=CLIENT_NAME) as client:
-            check_support(client.welcome)
             token = await client.call(authenticate(secret))
             return Caller(token.name, token.role, secret)
     raise ConnectionLost(f"the daemon has not answered within {REPLY_TIMEOUT_S:g} s")

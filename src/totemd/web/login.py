@@ -35,12 +35,11 @@ def login(arguments: Namespace) -> int:
 
 def _session_token(role: str) -> str:
     """Ask the daemon for a temporary API token that is named after the user and valid on this node only."""
-    from totemd.client import api_tokens, blocking
+    from totemd.client import blocking
     from totemd.web.logins import LINK_S, SESSION_S
 
     user = re.sub(r"[^A-Za-z0-9._-]", "_", os.environ.get("SUDO_USER") or "root")
     with blocking.connect(name="totemctl web login") as client:
-        api_tokens.check_support(client.welcome)
         return client.token_create(f"web-{user}"[:64], role, int(LINK_S + SESSION_S), session=True)
 
 

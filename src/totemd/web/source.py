@@ -14,7 +14,7 @@ from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
 from totemd.client.protocol import socket_path
-from totemd.client.records import DaemonRestarted, HistoryEvent, LinkMeasurement, Node, Status
+from totemd.client.records import DaemonRestarted, HistoryEvent, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, StoreStatus
@@ -107,10 +107,6 @@ class QueryCache(Generic[T]):
             self._expires_at = -inf
 
 
-async def _link_matrix(client: Client) -> tuple[LinkMeasurement, ...]:
-    return await client.link_matrix() if "link_matrix" in client.welcome.features else ()
-
-
 class Source:
     """The web server's source of cluster data: a connection to the daemon that reconnects automatically."""
 
@@ -123,7 +119,7 @@ class Source:
         self._metrics = QueryCache(self._fetch_metrics, CACHE_TTL_S)
         self.last: ClusterSnapshot | None = None
         """The last snapshot of the cluster's state that was fetched successfully from the daemon."""
-        self.link_matrix = QueryCache(lambda: self.ask(_link_matrix), CACHE_TTL_S)
+        self.link_matrix = QueryCache(lambda: self.ask(lambda client: client.link_matrix()), CACHE_TTL_S)
         self.samples = Samples()
         self._steps = ClockSteps()
         self._are_dates_stale = False

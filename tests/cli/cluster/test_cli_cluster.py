@@ -72,7 +72,7 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "                n2, 1 vote, 192.0.2.2\n"
         "                n3, 1 vote, 192.0.2.3\n"
         "Versions:       totemd 0.1.0: n1\n"
-        "                unknown (corosync or an older totemd): n2, n3\n"
+        "                unknown (corosync): n2, n3\n"
         "Absent:         n4 never seen\n"
         "Health:         WARNING: members failed; see totemctl health\n"
         "                n4 has not been seen since the daemon here started\n"
@@ -231,7 +231,7 @@ def test_nodes(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_nodes_shows_versions(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     nodes = [
-        {"nodeid": 1, "name": "n1", "local": True, "state": "member"},
+        {"nodeid": 1, "name": "n1", "local": True, "state": "member", "version": "0.2.0"},
         {"nodeid": 2, "name": "n2", "local": False, "state": "member", "version": "0.3.1"},
         {"nodeid": 3, "name": "n3", "local": False, "state": "dead"},
     ]

@@ -19,6 +19,7 @@ from totemd.admin.files import staging, tree_upload, uploading
 from totemd.admin.files.sources import read_directory
 from totemd.cli.ctl import main
 from totemd.client import Files, open_files
+from totemd.client import files as file_requests
 from totemd.files.core.entry import DEPTH_MAX, PATH_BYTES_MAX
 from totemd.files.core.rights import Caller
 from totemd.files.core.tree import Limits
@@ -425,7 +426,7 @@ def test_fencing_tokens_rise_through_an_import_into_a_new_file_system(tmp_path, 
             else:
                 files.put("/a", b"")
                 if earlier:
-                    files.continue_above(earlier)
+                    files.call(file_requests.continue_above(earlier))
                 assert totemctl(lonely.socket, "backup", archive)[0] == 0
                 for _ in range(3):
                     lonely.stop()

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from totemd.client import blocking, open_files
+from totemd.client import blocking, open_files, requests
 from totemd.documents import encode
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 from totemd.ha.settings import BLANK, with_values
@@ -68,7 +68,7 @@ def test_files_are_recorded_and_why_mentions_a_change_before_a_failure(site, tmp
     assert last[0]["details"]["changes"][0]["settings"] == [{"key": "grace_s", "old": 60.0, "new": 70.0}]
 
     with blocking.connect(site.hake.node.socket) as daemon:
-        daemon.history_note("service_failed", "could not run service db", "db")
+        daemon.call(requests.history_note("service_failed", "could not run service db", "db"))
     retry_until("the failure arrives", lambda: "service_failed" in site.ctl("service history --json").out)
     first = json.loads(site.ctl("why --json").out)
     mentioned = [one for one in (first, *first["others"]) if one["code"] == "service_change.before"]

@@ -17,7 +17,9 @@ from hypothesis import strategies as st
 
 from fake_daemon import NODES, SILENCE, STATUS
 from lonely_files import LonelyFiles, sealed_by
+from totemd.client import files as file_requests
 from totemd.client import open_files
+from totemd.client._blocking_connection import connected
 from totemd.client.blocking import BlockingConnection
 from totemd.client.errors import CutOff, ProtocolError, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
@@ -67,7 +69,7 @@ def as_user(lonely, monkeypatch):
 
 
 def connect(lonely):
-    return BlockingConnection.connected(lonely.socket, ClientProtocol("test", TOTEMD_FILES), 30.0)
+    return connected(BlockingConnection, lonely.socket, ClientProtocol("test", TOTEMD_FILES), 30.0)
 
 
 def ask(client, name, /, **arguments):
@@ -287,7 +289,7 @@ def test_a_hung_daemon_is_sent_no_more_changes(lonely, files):
     change = {"steps": [{"do": "put", "path": "/a", "data": content}], "timeout_s": 0}
     # The first change is in flight; the others wait in the store until they time out.
     assert [answer_to(files, "files_change", change) for _ in range(3)] == ["open", "busy", "busy"]
-    files.say("the last word")
+    files.call(file_requests.say("the last word"))
     assert has_all.wait(30)
     # Besides changes, the store multicasts its disk progress whenever a write completes.
     assert sum(message.count(content) for message in taken) == 1

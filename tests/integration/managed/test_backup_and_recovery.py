@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from totemd.client import CannotConnect, Refused, open_files
+from totemd.client import files as file_requests
 from totemd.client.blocking import connect
 from totemd.documents import decode, encode
 from totemd.files.reserved import QUOTAS
@@ -67,7 +68,7 @@ def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
         last_version = files.put(f"/{number}", os.urandom(500_000), mode=0o604)
     tree = tree_of(files)
     hake.run("backup", backup, *store_option(hake))
-    files.continue_above()
+    files.call(file_requests.continue_above())
     with files.lock("late") as late:
         old_token = late.token
     site.power_off(hake)

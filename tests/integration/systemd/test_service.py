@@ -317,7 +317,7 @@ def test_a_node_killed_or_removed_by_another_stays_down(power_on: PowerOn) -> No
         time.sleep(1.0)
         assert daemon_pid(second) == "0", f"{command}: {second.journal()}"
         # A manual start succeeds only if the node is still a member.
-        assert (second.systemctl("start", "totemd.service")[0] == 0) == (command[0] == "kill"), second.journal()
+        assert (second.systemctl("start", "totemd.service")[0] == 0) == (command[1] == "kill"), second.journal()
     assert wait_until(lambda: first.run("totemctl", "status")[0] == 0, PATIENCE_S), first.journal()
     # One node of two has no quorum, which must show in the journal at warning priority.
     serious = ("journalctl", "--no-pager", "--unit=totemd.service", "--priority=warning")

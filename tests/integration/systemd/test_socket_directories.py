@@ -80,21 +80,3 @@ def test_only_a_restart_keeps_what_the_directories_hold(host: BootedNode) -> Non
 
     host.must("systemctl", "stop", "totemd-tidy@totemd.service", "totemd-tidy@totemd-files.service")
     container_reaches_both(host)
-
-
-def test_corosync_service_starts_after_a_crash_although_an_upgrade_has_not_restarted_it() -> None:
-    unit = "corosync.service"
-    with BootedCluster() as room:
-        host = room.boot(1, 1, {}, [])
-        host.must("totemctl", "replace-corosync")
-        as_released = "/totemd-tidy/d; s/Preserve=yes/Preserve=restart/"
-        host.must("sed", "--in-place", as_released, f"/etc/systemd/system/{unit}")
-        host.must("systemctl", "daemon-reload")
-        host.must("systemctl", "start", unit)
-        # An upgrade runs this.
-        host.must("totemctl", "replace-corosync")
-        host.must("totemctl", "status")
-        host.must("systemctl", "kill", "--signal=KILL", "--kill-whom=main", unit)
-        assert wait_until(lambda: host.property(unit, "ActiveState") == "failed", PATIENCE_S)
-        host.must("systemctl", "start", unit)
-        host.must("totemctl", "status")

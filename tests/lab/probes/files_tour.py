@@ -14,6 +14,7 @@ import trio
 from client_tour import PATIENCE_S, plain, refusal
 
 from totemd.client import Files, blocking, open_files, open_files_async
+from totemd.client.files import say
 
 
 def use_entries(files: Files) -> dict[str, Any]:
@@ -51,7 +52,7 @@ def use_store(path: str) -> dict[str, Any]:
             lock.check()
             told["locks"] = files.locks()
         files.set_value("tour", b"value")
-        files.say("tour", severity="info")
+        files.call(say("tour", severity="info"))
         told["barrier"] = {"version": files.barrier()}
         told["values"] = [values["tour"] for values in files.values().values() if "tour" in values]
         files.set_value("tour", None)

@@ -21,7 +21,7 @@ from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 import totemd.record
 
 STABLE_MODULES = ("blocking", "config_records", "errors", "files", "metrics", "records", "requests")
-"""The modules of totemd.client whose public names docs/python-api.md promises."""
+"""The modules of totemd.client whose records are compared."""
 SAMPLES = 6
 SCALARS = {
     int: (0, 1, -1, 2**32 - 1, 2**64 - 1),

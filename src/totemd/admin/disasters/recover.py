@@ -11,6 +11,7 @@ from totemd.admin.files.secret_files import confidential_paths
 from totemd.admin.replica_setup import is_switched_on
 from totemd.admin.service_units import FILES_UNIT
 from totemd.client import Files
+from totemd.client import files as file_requests
 from totemd.client._plans import LEASE_S
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, Refused
@@ -242,7 +243,7 @@ class Recovery:
 
     def _observe_replicas(self) -> Replicas | None:
         try:
-            status, stores = self._files.status(), self._files.survey()["stores"]
+            status, stores = self._files.status(), self._files.call(file_requests.survey())["stores"]
         except CannotConnect:
             return Replicas(STORE_STOPPED) if is_switched_on() else None
         if status["reason"] not in ("", "no_quorum"):
@@ -298,7 +299,7 @@ class Recovery:
                 if (vitals := daemon.status().vitals) and vitals.waiting_for_all:
                     daemon.cancel_wait_for_all()
             case Action.ACCEPT_LOSS | Action.START_EMPTY:
-                files.go_on(above=tokens_above)
+                files.call(file_requests.go_on(above=tokens_above))
             case Action.REMOVE_NODE:
                 daemon.cluster_remove(str(step.number))
             case Action.REMOVE_WITNESS:
@@ -310,9 +311,9 @@ class Recovery:
                 if not outcome.accepted:
                     raise Refused("rejected", outcome.explained())
             case Action.FORGET_REPLICA:
-                files.forget(step.number)
+                files.call(file_requests.forget(step.number))
             case Action.RAISE_TOKENS:
-                files.continue_above(tokens_above)
+                files.call(file_requests.continue_above(tokens_above))
 
     def _start_services(self, situation: Situation, timeout_s: float) -> dict[str, str]:
         """Release the services of the lost nodes, and wait until the survivors run those that they may."""

@@ -29,6 +29,7 @@ from totemd.admin.progress import Progress
 from totemd.admin.service_nodes import renumbered
 from totemd.admin.service_units import FILES_UNIT, daemon_unit, systemctl
 from totemd.client import Files
+from totemd.client import files as file_requests
 from totemd.client.blocking import BlockingClient, connect
 from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.config.addresses import numeric
@@ -228,7 +229,7 @@ class Restore:
         manifest = self._backup.manifest
         nodeid = self._wait_until_writable(socket, files, timeout_s)
         # The store began above the old tokens, but the old cluster may have run on since an interrupted restore.
-        files.continue_above(max(manifest.files_version, tokens_above), manifest.time_ns)
+        files.call(file_requests.continue_above(max(manifest.files_version, tokens_above), manifest.time_ns))
         # The saved limits may be below what was in use, and the new cluster has records of its own.
         capacity.set_limits(files, LIMITS_MAX)
         uploader = Uploader(files, self._progress)

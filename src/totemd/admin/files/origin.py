@@ -4,6 +4,7 @@ import re
 import time
 
 from totemd.client import Files
+from totemd.client import files as file_requests
 from totemd.client.errors import Refused
 from totemd.record import record
 from totemd.wire.epochs import REQUESTED_MAX, beyond_lost, clock_problem
@@ -35,7 +36,7 @@ def continue_above(files: Files, origin: Origin) -> str:
     # With a wrong clock, each needless skip would use up versions.
     if files.status()["version"] < beyond_lost(origin.version, now_ns, origin.time_ns):
         try:
-            files.continue_above(origin.version, origin.time_ns)
+            files.call(file_requests.continue_above(origin.version, origin.time_ns))
         except Refused as error:
             if error.code != "access":
                 raise

@@ -6,6 +6,7 @@ from typing import Annotated, Final, TypeAlias
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, NodeName, operation
 from totemd.admin.session import Session
+from totemd.client import files as file_requests
 from totemd.errors import printable
 from totemd.files.core.round import OVERRIDABLE
 from totemd.ids import NodeId
@@ -87,7 +88,7 @@ def forget_replica(session: Session, node: NodeName) -> ForgottenReplica:
     if len({replica["nodeid"] for replica in found}) != 1:
         known = ", ".join(replica["name"] for replica in replicas)
         raise CommandError(f"no replica on node {node!r}: expected the name or id of one of {known}", "not_found")
-    session.store.forget(found[0]["nodeid"])
+    session.store.call(file_requests.forget(found[0]["nodeid"]))
     return ForgottenReplica(found[0]["nodeid"], found[0]["name"])
 
 
@@ -119,7 +120,7 @@ def forget_lost_replicas(session: Session, yes: bool = False) -> LostReplicas:
         state = printable(status["text"]) or "the shared files are writable"
         raise CommandError(f"--lost applies only when missing replicas block writes. Current state: {state}")
     if yes:
-        session.store.go_on()
+        session.store.call(file_requests.go_on())
     lost = tuple(replica["name"] for replica in status["copies"] if not replica["here"])
     damaged = tuple(replica["name"] for replica in status["copies"] if replica["damaged"])
     return LostReplicas(lost, damaged, status["reason"] == "stale", yes, yes)

@@ -4,7 +4,7 @@ from typing import Annotated, Final, Literal
 
 from totemd.admin.operation import Declaration, Field, Name, operation
 from totemd.admin.session import Session
-from totemd.client.api_tokens import ApiToken, check_support, has_expired, token_list, token_revoke
+from totemd.client.api_tokens import ApiToken, has_expired, token_list, token_revoke
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
 from totemd.client.requests import Request
 from totemd.client.versions import cluster_version
@@ -67,7 +67,6 @@ def create_token(
     ttl_s: Annotated[int | None, Field("Seconds until the token expires (optional)", 1, API_TOKEN_TTL_MAX_S)] = None,
 ) -> NewToken:
     """Create an API token that is valid on every node. Its secret is shown only once."""
-    check_support(session.daemon.welcome)
     secret = session.daemon.token_create(name, role, ttl_s)
     if role == "oncall" and (refusal := cluster_version(session.daemon).refusal(_ONCALL)):
         session.warn(f"not all nodes accept token {name}, because {refusal}")
@@ -82,7 +81,6 @@ def create_token(
 @operation(Declaration("List the tokens", "token list", route="GET /tokens", right="token_list"))
 def list_tokens(session: Session) -> Tokens:
     """List the API tokens, without their secrets."""
-    check_support(session.daemon.welcome)
     return Tokens(session.daemon.token_list())
 
 
@@ -102,7 +100,6 @@ def revoke_token(
     descendants: Annotated[bool, Field("Also revoke the tokens that it has created, and theirs")] = False,
 ) -> Revocation:
     """Revoke an API token on all members."""
-    check_support(session.daemon.welcome)
     absent = tuple(node.nodeid for node in session.daemon.nodes() if node.state != "member")
     # Asked first, because the revocation may close this connection.
     created = _valid_descendants(session, name)

@@ -86,7 +86,7 @@ def _state_dir(arguments: Namespace) -> Path:
     from totemd.cli.daemon import DEFAULT_STATE_DIR
 
     written = None
-    with suppress(OSError, ConfigError, UnicodeDecodeError):
+    with suppress(OSError, ConfigError):
         written = value_of(parse(read_text(Path(arguments.config)), arguments.config), "system", "state_dir")
     return Path(arguments.state_dir or written or DEFAULT_STATE_DIR).absolute()
 

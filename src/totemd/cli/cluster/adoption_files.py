@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from totemd.config.encoding import decode
 from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, FILE_SIZE_MAX, WRITTEN
 from totemd.daemon.managed.key_file import WRITTEN as KEYS_WRITTEN
 from totemd.daemon.managed.node_files import PUBLIC, SECRET, remove, store_identity, write_file
@@ -81,7 +82,7 @@ class AdoptionFiles:
     def before(self) -> str | None:
         """The text of the original corosync.conf, or None if there is no backup."""
         data = read_file(self._before / _CONFIGURATION, FILE_SIZE_MAX)
-        return None if data is None else data.decode(errors="replace")
+        return None if data is None else decode(data)
 
     @property
     def nodeid(self) -> str:

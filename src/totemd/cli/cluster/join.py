@@ -330,8 +330,7 @@ class _Attempt:
         self.reported = True
         keys = b""
         if reservation.keys:
-            # The key ring is written as root, so parse and re-encode it instead of trusting the received bytes. This
-            # also drops the former keys that members running earlier versions include.
+            # The key ring is written as root, so parse and re-encode it instead of trusting the received bytes.
             try:
                 keys = KeyRing.parse(reservation.keys).for_newcomer().to_bytes()
             except OperatorError as error:

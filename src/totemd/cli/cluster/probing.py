@@ -45,10 +45,7 @@ def probe(order: ProbeOrder, address: str, warn: Callable[[str], None] | None = 
         prober = Prober(order, address)
         _run(prober, sockets, order)
         if warn is not None and prober.has_unicast and not prober.complete:
-            warn(
-                f"{prober.problems()[0]}. Until then the ring uses unicast, which is slower. "
-                "A cluster with members that run an older totemd cannot do that, and refuses the join"
-            )
+            warn(f"{prober.problems()[0]}. Until then the ring uses unicast, which is slower")
             return (), prober.proofs()
         if warn is not None and not prober.complete:
             opening = how_to_open_ranges(ring_ports(settings), igmp=needs_igmp(settings))

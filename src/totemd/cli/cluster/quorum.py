@@ -21,7 +21,6 @@ def expected(arguments: Namespace) -> int:
             raise CommandError("votes are not counted: the configuration has no quorum.provider")
         present = status.votes.total
         if votes < max(present, 1):
-            # This text is part of the released --json output, so scripts may match it (tests/promise).
             raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.

@@ -119,7 +119,7 @@ def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
     names, by_version = names_of(status.members), defaultdict(list)
     for member in sorted(status.members, key=lambda member: member.nodeid):
         version = status.version if member.local else member.version
-        words = f"totemd {version}" if version else "unknown (corosync or an older totemd)"
+        words = f"totemd {version}" if version else "unknown (corosync)"
         by_version[words].append(node_label(member.nodeid, names))
     for number, (words, labels) in enumerate(sorted(by_version.items())):
         yield "" if number else "Versions", f"{words}: {abbreviated(labels) if len(by_version) > 1 else 'all members'}"
@@ -176,7 +176,7 @@ def nodes(arguments: Namespace) -> int:
         removed = configuration.removed if arguments.all and configuration is not None else ()
         print_json({"nodes": shown, **({"removed": removed} if arguments.all else {})})
     elif arguments.versions:
-        sys.stdout.write(_versions_text(shown, found.version) + (_removed_text(configuration) if arguments.all else ""))
+        sys.stdout.write(_versions_text(shown) + (_removed_text(configuration) if arguments.all else ""))
     elif arguments.all:
         sys.stdout.write(render.all_nodes_text(rows) + _removed_text(configuration))
     else:
@@ -184,12 +184,11 @@ def nodes(arguments: Namespace) -> int:
     return 0
 
 
-def _versions_text(nodes: Iterable[Node], local_version: str) -> str:
+def _versions_text(nodes: Iterable[Node]) -> str:
     """Format the table of `totemctl cluster nodes --versions`, which shows the totemd version of each node."""
     lines = [_VERSIONS.header()]
     for node in nodes:
-        # An older daemon omits versions from its node list, but its own version is known anyway.
-        version = printable((local_version if node.local else node.version) or "unknown")
+        version = printable(node.version or "unknown")
         name = (node.name or node.address) + (" (local)" if node.local else "")
         lines.append(_VERSIONS.row(node.nodeid, node.votes, render.state_text(node.state), version, name))
     return "\n".join(lines) + "\n"

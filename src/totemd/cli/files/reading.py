@@ -14,6 +14,7 @@ from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.times import format_time
 from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
 from totemd.client import FileEntry, OldVersion, VerifiedCopy
+from totemd.client import files as file_requests
 from totemd.diagnosis.names import counted
 from totemd.errors import printable, printable_lines
 from totemd.files.mount.mountpoint import about_local_files
@@ -259,7 +260,7 @@ def log(arguments: Namespace) -> int:
     """Run `totemctl files log`."""
     with connected(arguments) as files:
         if arguments.text:
-            files.say(arguments.text, severity=arguments.severity)
+            files.call(file_requests.say(arguments.text, severity=arguments.severity))
             return 0
         entries = files.log()
         names = {replica["nodeid"]: replica["name"] for replica in files.status()["copies"]}

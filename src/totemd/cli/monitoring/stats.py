@@ -4,9 +4,7 @@ import sys
 from argparse import Namespace
 from pathlib import Path
 
-from totemd.client.blocking import BlockingClient
-from totemd.client.errors import CannotConnect, ConnectionLost, Refused
-from totemd.client.metrics import Metric
+from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.presentation import render
 from totemd.presentation.terminal.command import connect, print_json
 from totemd.presentation.terminal.command_line import WrongUsage
@@ -36,7 +34,7 @@ def _for_prometheus(arguments: Namespace) -> int:
 
     try:
         with connect(arguments) as client:
-            text = metrics_text(observed(client, client.status(), arguments.socket, routine=True), _metrics(client))
+            text = metrics_text(observed(client, client.status(), arguments.socket, routine=True), client.metrics())
     except (CannotConnect, ConnectionLost):
         # Report that the daemon is down, so that monitoring does not keep using stale values.
         _put(arguments, prometheus.text(None))
@@ -56,14 +54,3 @@ def _put(arguments: Namespace, text: bytes) -> None:
 
     # The file must be readable by the exporter, which runs as a separate user.
     replace_file(Path(arguments.textfile), text, 0o644)
-
-
-def _metrics(client: BlockingClient) -> tuple[Metric, ...]:
-    """Return the daemon's metrics for Prometheus, or an empty tuple if the daemon is too old to provide them."""
-    try:
-        return client.metrics()
-    except Refused as refusal:
-        if refusal.code != "bad_request":
-            raise
-        # The caller can still export quorum and membership, which come from the daemon's status.
-        return ()

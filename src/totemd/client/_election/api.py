@@ -98,9 +98,10 @@ class _BaseElection:
             return Observer(self._state, found, version)
         except (Refused, CannotConnect) as error:
             # The daemon admits only some users, whereas totemd-files serves everyone who may read the election's file.
-            if not self._state.is_denied(error) or (known := await self._state.probe_store()) is None:
+            if not self._state.is_denied(error):
                 raise
-            return Observer(self._state, *known, asks_store=True)
+            found, version = await self._state.probe_store()
+            return Observer(self._state, found, version, asks_store=True)
 
 
 class AsyncElection(_BaseElection):

@@ -86,7 +86,7 @@ class Observer:
             tracker.listen(self._track)
 
             async def is_present(group: bytes) -> bool:
-                return bool(await client.persist(requests.cpg_members(group))) and self._quorate
+                return bool(await client._persist(requests.cpg_members(group))) and self._quorate
 
             await self._poll(is_present)
 

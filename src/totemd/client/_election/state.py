@@ -45,7 +45,7 @@ class ElectionState:
                 open_client(self.socket, name=CLIENT_NAME) as client,
                 open_files_async(self.files_socket, name=CLIENT_NAME) as store,
             ):
-                await client.persist(requests.cpg_members(self.prefix))
+                await client._persist(requests.cpg_members(self.prefix))
                 return client.welcome.nodeid, *await self.read(store)
         raise ConnectionLost(f"totemd or totemd-files did not answer within {ANSWER_S:g} s")
 
@@ -59,10 +59,10 @@ class ElectionState:
             return isinstance(failure, PermissionError)
         return not os.access(self.socket, os.W_OK, effective_ids=True)
 
-    async def probe_store(self) -> tuple[OwnerRecord | None, int] | None:
-        """Read the election's file. Return None if totemd-files is too old to tell whether its leader is present."""
+    async def probe_store(self) -> tuple[OwnerRecord | None, int]:
+        """Read the election's file without asking the daemon."""
         async with open_files_async(self.files_socket, name=CLIENT_NAME) as store:
-            return await self.read(store) if "candidates" in store.welcome.features else None
+            return await self.read(store)
 
     async def read(self, store: AsyncFiles) -> tuple[OwnerRecord | None, int]:
         """Read the shared file that names the election's leader, and return (decoded content, file version).

@@ -26,9 +26,6 @@ Steps: TypeAlias = Generator[Step, Any, T]
 TRANSIENT_CODES: Final = frozenset({"locked", "busy", "no_quorum", "open", "no_resources"})
 """The error codes after which a lock request is retried."""
 
-TICKETS: Final = "lock_tickets"
-"""The store's feature of telling acquisitions apart. An older store knows only connections."""
-
 WAIT_MAX_S: Final = 1e9
 """The longest wait that the store accepts."""
 
@@ -197,18 +194,16 @@ class Acquisition:
     def _attempt(self) -> Steps[Lease]:
         connection: BlockingConnection = yield Connect()
         if self._is_anonymous:
-            connection._protocol.require("leased_files")
             self._name = f"{connection.welcome.user}/lease/{os.urandom(12).hex()}"
         name, sent_at = self._name, clock()
         wait_s = min(max(0.0, self._deadline - sent_at), WAIT_MAX_S)
-        ticket = int.from_bytes(os.urandom(8)) >> 2 | 1 << 62 if TICKETS in connection.welcome.features else None
+        ticket = int.from_bytes(os.urandom(8)) >> 2 | 1 << 62
         request = files.lock_acquire(name, round(self._lease_s * 1000), wait_s=wait_s, ticket=ticket)
-        if ticket is not None:
-            # On another connection, the withdrawal could overtake the request.
-            self._undo = Send(files.lock_withdraw(name, ticket), files.TIMEOUT_S + ANSWER_S, via=connection)
+        # On another connection, the withdrawal could overtake the request.
+        self._undo = Send(files.lock_withdraw(name, ticket), files.TIMEOUT_S + ANSWER_S, via=connection)
         timeout_s = wait_s + files.TIMEOUT_S + connection._timeout_s
         try:
-            token = yield Send(request, timeout_s, alone=ticket is None, via=connection)
+            token = yield Send(request, timeout_s, via=connection)
         except Rejected:
             self._undo = None
             raise

@@ -1,7 +1,7 @@
 """Extends all leases of a client together, at regular ticks that come before their own renewals.
 
 Nothing depends on success. A lease that is not extended in time is still renewed by its own request, and only that
-request decides whether it is lost. This also serves stores that do not know `lock_extend`.
+request decides whether it is lost.
 """
 
 from collections.abc import Generator, Iterator

@@ -35,15 +35,10 @@ POLL_MAX_S: Final = 1.0
 
 @record
 class Send:
-    """A step that sends a request, and results in the reply.
-
-    A request that is sent `alone` gets its own connection. Stopping its job then closes that connection for writing,
-    and the step still results in any reply that was under way.
-    """
+    """A step that sends a request, and results in the reply."""
 
     request: Request[Any]
     timeout_s: float
-    alone: bool = False
     via: BlockingConnection | None = None
     """The connection to use, for as long as it lasts."""
 
@@ -228,9 +223,6 @@ class Keeper:
         """Pass the result of its step to `job`, and begin its next steps until one has to wait."""
         stops = job._must_stop and not job._has_stopped
         job._has_stopped |= stops
-        if stops and job._sent is not None and isinstance(job._step, Send) and job._step.alone:
-            job._sent[0]._stop_sending()
-            return
         result = self._result(job)
         if stops:
             result = Stopped()
@@ -251,18 +243,11 @@ class Keeper:
         if not isinstance(step, Send):
             job._due = clock() + step
             return
-        if step.alone:
-            connection = self._connect()
-        elif step.via is not None and step.via._failure is None:
+        if step.via is not None and step.via._failure is None:
             connection = step.via
         else:
             connection = self._connected("main", failures)
-        try:
-            job._sent = connection, connection._begin(step.request)
-        except TotemdClientError:
-            if step.alone:
-                connection.close()
-            raise
+        job._sent = connection, connection._begin(step.request)
         job._due = clock() + step.timeout_s
 
     @staticmethod
@@ -276,9 +261,6 @@ class Keeper:
             return connection._finish(request_id, job._step.request, job._step.timeout_s)
         except TotemdClientError as error:
             return error
-        finally:
-            if job._step.alone:
-                connection.close()
 
     def _connected(self, role: str, failures: list[TotemdClientError]) -> BlockingConnection:
         if role not in self._connections or self._connections[role]._failure is not None:

@@ -8,6 +8,7 @@ from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Final
 
 from totemd.client import blocking
+from totemd.client import files as file_requests
 from totemd.client._decoding import decode
 from totemd.client._files import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
@@ -282,7 +283,7 @@ def _survey(files: Files, timeout_s: float, *, routine: bool) -> SurveyResults |
     """Query the state of every node's replica. Return None if the local totemd-files is too old for this."""
     try:
         for _ in _polls(timeout_s):
-            results = decode(SurveyResults, files.survey(routine=routine))
+            results = decode(SurveyResults, files.call(file_requests.survey(routine=routine)))
             if results.is_final:
                 break
     except Refused as refusal:

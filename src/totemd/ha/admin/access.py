@@ -7,6 +7,7 @@ from math import inf
 from typing import Final, TypeAlias
 
 from totemd.client import Files
+from totemd.client import files as file_requests
 from totemd.client._decoding import decode
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
@@ -109,7 +110,7 @@ class Access:
         pause_s = SURVEY_POLL_S
         while True:
             try:
-                survey = decode(SurveyResults, self.files.survey(routine=True))
+                survey = decode(SurveyResults, self.files.call(file_requests.survey(routine=True)))
             except Refused:
                 # The status must work even if the store has just lost its daemon.
                 return {}
@@ -121,13 +122,12 @@ class Access:
     def _witness_views(self, me: NodeId) -> dict[NodeId, WitnessStatus]:
         """Return how the other members see the witness. Only the first call waits for their reports."""
         self._reports_due = min(self._reports_due, time.monotonic() + REPORTS_WAIT_S)
-        while "hosts" in self.daemon.welcome.features:
+        while True:
             others = [one for one in self.daemon.hosts() if one.nodeid != me]
             recent = {one.nodeid: one.host for one in others if one.host and (one.age_s or 0.0) < REPORT_VALID_S}
             if len(recent) == len(others) or time.monotonic() >= self._reports_due:
                 return {nodeid: host.witness for nodeid, host in recent.items() if host.witness}
             time.sleep(REPORTS_WAIT_S / 50)
-        return {}
 
     def _entries(self) -> list[bytes]:
         try:

@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from totemd.client import open_client
+from totemd.client import open_client, requests
 from totemd.client.errors import TotemdClientError
 from totemd.ha.core.model.urls import without_url_paths
 from totemd.limits import SERVICES_MAX
@@ -41,7 +41,7 @@ class Notes:
         kind, text, service = self._waiting.popleft()
         async with open_client(name="services") as client:
             while True:
-                await client.history_note(kind, text, service if "note_service" in client.welcome.features else "")
+                await client.call(requests.history_note(kind, text, service))
                 patience.deadline = trio.current_time() + NOTE_TIMEOUT_S
                 if not self._waiting:
                     return

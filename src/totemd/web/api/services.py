@@ -18,7 +18,7 @@ from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin.requests import find_service
 from totemd.ha.core.model.paths import DEFINITIONS
-from totemd.ha.settings import BLANK, DEFAULTS, FIRST_RELEASE, PARTS, SETTINGS, Kind, Setting, explained
+from totemd.ha.settings import BLANK, DEFAULTS, PARTS, SETTINGS, Kind, Setting, explained
 from totemd.ha.status import Overview, ServiceStatus, View
 from totemd.presentation.render import jsonable
 from totemd.web.api.arguments import with_units
@@ -62,8 +62,19 @@ _CHANGED_ELSEWHERE: Final = {
     **{one.key: "have root set it with totemctl service set" for one in SETTINGS if one.root_only},
 }
 
-_RESET_BY_PUT: Final = tuple(one.key for one in SETTINGS if one.since == FIRST_RELEASE)
-"""The other settings stay if they are omitted, because older clients do not know them."""
+_RESET_BY_PUT: Final = (
+    "units",
+    "addresses",
+    "check",
+    "prefer",
+    "allow",
+    "failback",
+    "grace_s",
+    "stop_s",
+    "watchdog_s",
+    "interface",
+)
+"""The settings that a PUT resets if they are omitted. The others stay, as docs/http-api.md says."""
 _NODES: Final = tuple[NodeNumber | Name, ...]
 _TYPES: Final[dict[Kind, Any]] = {
     Kind.TEXT: str,

@@ -15,7 +15,7 @@ from totemd.record import record
 
 _TAG: Final = r'(?:W/)?"[\x21\x23-\x7e\x80-\xff]*"'
 TAGS_PATTERN: Final = rf"^(?:\*|[0-9]{{1,19}}|[ \t,]*{_TAG}(?:[ \t]*,[ \t,]*{_TAG})*[ \t,]*)$"
-"""The form of If-Match and If-None-Match. Clients of release 0.2.0 may send a version without quotes."""
+"""The form of If-Match and If-None-Match. The console of release 0.6 sends the version 0 without quotes."""
 _DATE_FORMATS: Final = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %d %H:%M:%S %Y")
 
 

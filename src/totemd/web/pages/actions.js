@@ -97,7 +97,7 @@ export function confirmAction(action) {
     });
     succeeded = true;
     dialog.close();
-    // Beside an older daemon, the change has been made without a task.
+    // The server has answered with the result, without a task.
     if (response && response.status !== 202 && !response.headers.has("Idempotent-Replayed")) return;
     addTask(id, action.title, action.cancel).then((state) => {
       if (state === "failed") action.failed?.();

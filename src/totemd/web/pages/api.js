@@ -36,16 +36,6 @@ export async function request(method, path, { body, json, headers, withinS = tim
 // crypto.randomUUID() is missing on pages without HTTPS.
 export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
-// A node of release 0.3.0 ignores the id, and would carry a repeat out.
-async function knowsIds(id) {
-  try {
-    return Boolean(await api("GET", `/tasks/${id}`));
-  } catch (error) {
-    if (!error.status) throw error;
-    return error.isReplayed || !["not_found", "no_change_ids"].includes(error.code);
-  }
-}
-
 // A change has an id, so it is safe to send it again when a reply is lost. With `task` as its id, it is answered first.
 export async function api(method, path, { task, ...options } = {}) {
   if (method === "GET") return request(method, `/api/v1${path}`, options);
@@ -54,11 +44,8 @@ export async function api(method, path, { task, ...options } = {}) {
   let lost;
   for (const until = Date.now() + 1000 * REPEAT_S; Date.now() < until; await sleep(1)) {
     try {
-      if (lost && !(await knowsIds(id))) break;
       return await request(method, `/api/v1${path}`, { ...options, headers, withinS: task && PROMPT_S });
     } catch (error) {
-      // The daemon has yet to be restarted after an upgrade.
-      if (error.code === "no_change_ids" && !lost) return request(method, `/api/v1${path}`, options);
       // A node that cannot serve the repeat says nothing about the first attempt.
       if (!error.status) lost = error;
       else if (!lost || ![401, 429, 503].includes(error.status)) throw error;
