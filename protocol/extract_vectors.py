@@ -254,30 +254,15 @@ def _extensions() -> Iterator[Vector]:
     def head(kind: int, nodeid: int) -> dict[str, int]:
         return {"type": kind, "encapsulated": 0, "nodeid": nodeid, "target_nodeid": 0}
 
-    loan = {"header": head(totem.TOKEN_LOAN_TYPE, 1), "ring": ring, "token_seq": 5001, "seq": 77, "base": 77}
-    back = {"header": head(totem.TOKEN_LOAN_TYPE, 3), "ring": ring, "token_seq": 5002, "seq": 80, "base": 77}
-    ask = {"header": head(totem.TOKEN_ASK_TYPE, 3), "ring": ring, "asker": 3, "token_seq": 4999, "hops": 0}
-    taken = {"header": head(totem.TOKEN_TAKEN_TYPE, 3), "ring": ring, "token_seq": 5001}
-    seen = [{"age_ms": 0, "sign": 0}, {"age_ms": 0xFFFF, "sign": 2}, {"age_ms": 40, "sign": 1}]
-    alive = {"header": head(totem.ALIVE_TYPE, 1), "ring": ring, "token_age_ms": 520, "asks": 1, "members": seen}
     heard = [{"number": 41, "held_us": 1_200_000, "lost": 60}, {"number": 0, "held_us": 0, "lost": 255}]
     heard.append({"number": 7, "held_us": 350, "lost": 0})
     beat = {"header": head(totem.BEAT_TYPE, 2), "ring": ring, "number": 40, "asked_again": 3, "members": heard}
     whisper = {"header": head(totem.WHISPER_TYPE, 3), "ring": ring, "pid": 4711, "group": b"sea", "data": b"done"}
     specimens: list[tuple[str, str, dict[str, Any]]] = [
-        ("token_ask", "to the representative", ask),
-        ("token_ask", "passed on", {**ask, "header": head(totem.TOKEN_ASK_TYPE, 1), "hops": 1}),
-        ("token_loan", "lent", {**loan, "age_us": 1500, "lap": 0, "waiting": []}),
-        ("token_loan", "lent, two more members wait", {**loan, "age_us": 1500, "lap": 0, "waiting": [5, 2]}),
-        ("token_loan", "given back for a rotation", {**back, "age_us": 8000, "lap": 1, "waiting": []}),
-        ("token_loan", "given back, several nodes want to send", {**back, "age_us": 8000, "lap": 2, "waiting": []}),
-        ("token_taken", "the answer to a copy", taken),
         ("gap", "of two packets", {"header": head(totem.GAP_TYPE, 3), "ring": ring, "first": 78, "packets": 2}),
-        ("alive", "node 2 is silent", alive),
         ("beat", "of three members", beat),
         ("whisper", "of a process", whisper),
-        ("announcement", "direct token", {"features": 1}),
-        ("announcement", "direct token, and a silence of a second", {"features": 0x0401}),
+        ("announcement", "of a join", {"features": 128}),
         *_nodelists(),
         *_failure_detection(),
         *_sequencer(),
@@ -315,7 +300,7 @@ def _sequencer() -> Iterator[tuple[str, str, dict[str, Any]]]:
     recovered = {"ring": {"rep": 2, "seq": 13}, "seq": 1, "this_seqno": 13, "node_id": 0, "payload": pending}
     yield "mcast", "recovery of a submission", {**start(3, totem.ENCAPSULATED), **ordered, **recovered}
     join = {"system_from": 3, "ring_seq": 9, "proc_list": [1, 2, 3], "failed_list": []}
-    yield "join", "supports the sequencer", {**start(3, 129), **join, "announcement": {"features": 128}}
+    yield "join", "of totemd", {**start(3, 97), **join, "announcement": {"features": 128}}
 
 
 def _failure_detection() -> Iterator[tuple[str, str, dict[str, Any]]]:
@@ -334,7 +319,7 @@ def _failure_detection() -> Iterator[tuple[str, str, dict[str, Any]]]:
     states = accumulate(range(48), lambda state, _: (state * 1664525 + 1013904223) % 2**32, initial=1)
     yield "probe", "padded", {"header": head, "number": 18, "padding": bytes(state >> 24 for state in states)[1:]}
     join = {"system_from": 1, "ring_seq": 9, "proc_list": [1, 2, 3], "failed_list": [3]}
-    waits = {"header": {**head, "encapsulated": 11}, **join, "announcement": {"features": 1}}
+    waits = {"header": {**head, "encapsulated": 11}, **join, "announcement": {"features": 128}}
     yield "join", "waits for the grant to node 3 to end", waits
     entries = [
         {"ring": ring, "aru": 7, "high_delivered": 7, "received_flg": 1},
@@ -361,34 +346,13 @@ def _nodelists() -> Iterator[tuple[str, str, dict[str, Any]]]:
     yield "nodelist_statement", "after a reload", {"id": 33 << 16, "size": 78, "nodelist": own}
     of_ring = {**own, "flags": 1, "ring": 0x122}
     yield "nodelist_statement", "of the ring", {"id": 33 << 16, "size": 78, "nodelist": of_ring}
-    asker = {"nodeid": 2, "connection": 5}
-    taken = {"id": 33 << 16 | 1, "size": 40, "asker": asker, "refused": 0, "text": b""}
-    yield "reload_result", "the file was taken", taken
-    yield "reload_result", "it was not", {**taken, "size": 56, "refused": 1, "text": b"line 3: no value"}
     head = {"encapsulated": 0, "nodeid": 1, "target_nodeid": 0}
-    said = {"announcement": {"features": 3}, "nodelist": own}
+    said = {"announcement": {"features": 130}, "nodelist": own}
     join = {"header": head, "system_from": 1, "ring_seq": 8, "proc_list": [1], "failed_list": []}
     yield "join", "with a nodelist", {**join, **said}
     shown = {"header": head, "system_from": 1, "ring": {"rep": 1, "seq": 9}}
     yield "merge_detect", "with a nodelist", {**shown, "announcement": {"features": 2}, "nodelist": own}
-    yield from _hearing(join, shown, own)
-
-
-def _hearing(
-    join: dict[str, Any], shown: dict[str, Any], nodelist: dict[str, Any]
-) -> Iterator[tuple[str, str, dict[str, Any]]]:
-    """What is said of who hears whom."""
-    rows = [
-        {"said": 7, "votes": 1, "heard": b"\x02"},
-        {"said": 6, "votes": 2, "heard": b"\x05"},
-        {"said": 7, "votes": 1, "heard": b"\x02"},
-    ]
-    table = {"flags": 3, "rows": rows}
-    three = {**join, "proc_list": [1, 2, 3], "failed_list": [3]}
-    yield "join", "nodes 1 and 3 do not hear each other", {**three, "announcement": {"features": 5}, "hearing": table}
-    both = {"announcement": {"features": 7}, "hearing": {"flags": 2, "rows": rows}, "nodelist": nodelist}
-    yield "join", "with a table and a nodelist", {**three, **both}
-    heard = {"flags": 1, "nodes": [3]}
+    heard = {"flags": 2, "nodes": [3]}
     yield "merge_detect", "with heard nodes", {**shown, "announcement": {"features": 4}, "hearing": heard}
 
 
@@ -407,8 +371,8 @@ RECEIVER = 1
 
 def _sealed() -> Iterator[Vector]:
     """Sealed datagrams, and what seals say to each other."""
-    token = DEFINITIONS["token_taken"].build(
-        {"header": {"encapsulated": 0, "nodeid": 3, "target_nodeid": 0}, "ring": {"rep": 1, "seq": 9}, "token_seq": 7}
+    token = DEFINITIONS["hold_cancel"].build(
+        {"header": {"encapsulated": 0, "nodeid": 3, "target_nodeid": 0}, "ring": {"rep": 1, "seq": 9}}
     )
     credentials = {
         "cluster_id": SEALED_WITH["cluster_id"], "uuid": bytes(range(16, 32)), "nodeid": 3, "config_version": 12,

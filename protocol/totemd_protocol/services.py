@@ -6,7 +6,6 @@ from construct import (
     Check,
     Construct,
     Int8ub,
-    Int8ul,
     Int16ul,
     Int32sl,
     Int32ul,
@@ -110,17 +109,6 @@ CPG_DOWNLIST_OLD = Struct(
     Padding(lambda context: 4 * (PROCESSOR_COUNT_MAX - context.left_count)),
 )
 
-RELOAD_RESULT = Struct(
-    *_header(nodelists.NODELISTS, 1),
-    "asker" / SOURCE,
-    "text_length" / Rebuild(Int16ul, len_(this.text)),
-    Check(this.text_length <= 1000),
-    "refused" / Int8ul,
-    Padding(5),
-    "text" / Bytes(this.text_length),
-)
-"""A node's result of a configuration reload. Only totemd sends it; corosync ignores the unknown service id."""
-
 CPG_DOWNLIST = Struct(
     *_header(CPG, 5),
     *aligned("old_members" / Int32ul, 4),
@@ -185,7 +173,6 @@ MESSAGES: dict[tuple[int, int], tuple[str, Construct]] = {
     (VOTEQUORUM, 3): ("votequorum_qdevice_reconfigure", VOTEQUORUM_QDEVICE_RECONFIGURE),
     **changes.MESSAGES,
     **nodelists.MESSAGES,
-    (nodelists.NODELISTS, 1): ("reload_result", RELOAD_RESULT),
     (nodelists.NODELISTS, 2): ("pause", PAUSE),
     (nodelists.NODELISTS, 3): ("readmit", READMIT),
     (nodelists.NODELISTS, 4): ("timeout_wanted", TIMEOUT_WANTED),

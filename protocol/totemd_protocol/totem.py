@@ -11,7 +11,6 @@ from construct import (
     Construct,
     FocusedSeq,
     GreedyBytes,
-    GreedyRange,
     Int8ub,
     Int16ul,
     Int32sl,
@@ -36,7 +35,7 @@ HEADER_SIZE = 13
 
 ORF_TOKEN_TYPE, MCAST_TYPE, MERGE_DETECT_TYPE, JOIN_TYPE, COMMIT_TOKEN_TYPE, HOLD_CANCEL_TYPE = range(6)
 ECHO_TYPE = 73
-TOKEN_ASK_TYPE, TOKEN_LOAN_TYPE, TOKEN_TAKEN_TYPE, ALIVE_TYPE, BEAT_TYPE, WHISPER_TYPE, GAP_TYPE = range(64, 71)
+BEAT_TYPE, WHISPER_TYPE, GAP_TYPE = 68, 69, 70
 HEARTBEAT_TYPE, PROBE_TYPE = 71, 72
 SUBMISSION_TYPE, REFUSAL_TYPE, PROGRESS_TYPE, BUNDLE_TYPE = 74, 75, 76, 77
 
@@ -109,20 +108,6 @@ def _announces(feature: int) -> Callable[[Any], bool]:
     return announced
 
 
-def _proc_entries(context: Any) -> int:
-    """Return the length of the enclosing join's proc list, which sets the size of its reachability table."""
-    while "proc_list_entries" not in context:
-        context = context._
-    return int(context["proc_list_entries"])
-
-
-HEARING_ROW = Struct(
-    "said" / Int8ub, "votes" / Int8ub, "heard" / Bytes(lambda context: (_proc_entries(context) + 7) // 8)
-)
-
-HEARING_TABLE = Struct("flags" / Int8ub, "rows" / Array(_proc_entries, HEARING_ROW))
-"""The reachability table of older versions (chapter "Partial connectivity")."""
-
 HEARD_NODES = Struct(
     "flags" / Int8ub, "node_entries" / Rebuild(Int8ub, len_(this.nodes)), "nodes" / Array(this.node_entries, Int32ul)
 )
@@ -141,7 +126,7 @@ JOIN = Struct(
     Check((this.proc_list_entries <= PROCESSOR_COUNT_MAX) & (this.failed_list_entries <= PROCESSOR_COUNT_MAX)),
     "proc_list" / Array(this.proc_list_entries, Int32ul),
     "failed_list" / Array(this.failed_list_entries, Int32ul),
-    *_tail(HEARING_TABLE),
+    *_tail(HEARD_NODES),
 )
 """A join, or a leave when `header.nodeid` is 0. With an announcement `header.encapsulated` holds flags."""
 
@@ -198,37 +183,7 @@ PROGRESS = Struct("header" / header(PROGRESS_TYPE), "ring" / RING_ID, "aru" / In
 BUNDLE = Struct("header" / header(BUNDLE_TYPE), "messages" / PrefixedArray(Int16ul, Prefixed(Int16ul, GreedyBytes)))
 """Several mcasts of a sequencer in one datagram."""
 
-# Only releases up to 0.2.0 send ask, loan and taken.
-TOKEN_ASK = Struct(
-    "header" / header(TOKEN_ASK_TYPE), "ring" / RING_ID, "asker" / Int32ul, "token_seq" / Int32ul, "hops" / Int8ub
-)
-
-LOAN_WAITING_MAX = 32
-
-TOKEN_LOAN = Struct(
-    "header" / header(TOKEN_LOAN_TYPE),
-    "ring" / RING_ID,
-    "token_seq" / Int32ul,
-    "seq" / Int32ul,
-    "base" / Int32ul,
-    "age_us" / Int32ul,
-    "lap" / Int8ub,
-    Check(this.lap <= 2),
-    "waiting" / GreedyRange(FocusedSeq("nodeid", Check(this._index < LOAN_WAITING_MAX), "nodeid" / Int32ul)),
-)
-
-TOKEN_TAKEN = Struct("header" / header(TOKEN_TAKEN_TYPE), "ring" / RING_ID, "token_seq" / Int32ul)
-
 GAP = Struct("header" / header(GAP_TYPE), "ring" / RING_ID, "first" / Int32ul, "packets" / Int8ub)
-
-ALIVE = Struct(
-    "header" / header(ALIVE_TYPE),
-    "ring" / RING_ID,
-    "token_age_ms" / Int16ul,
-    "asks" / Int8ub,
-    "count" / Rebuild(Int16ul, len_(this.members)),
-    "members" / Array(this.count, Struct("age_ms" / Int16ul, "sign" / Int8ub)),
-)
 
 BEAT = Struct(
     "header" / header(BEAT_TYPE),
@@ -294,10 +249,6 @@ PACKETS: dict[int, tuple[str, Construct]] = {
     JOIN_TYPE: ("join", JOIN),
     COMMIT_TOKEN_TYPE: ("commit_token", COMMIT_TOKEN),
     HOLD_CANCEL_TYPE: ("hold_cancel", HOLD_CANCEL),
-    TOKEN_ASK_TYPE: ("token_ask", TOKEN_ASK),
-    TOKEN_LOAN_TYPE: ("token_loan", TOKEN_LOAN),
-    TOKEN_TAKEN_TYPE: ("token_taken", TOKEN_TAKEN),
-    ALIVE_TYPE: ("alive", ALIVE),
     BEAT_TYPE: ("beat", BEAT),
     WHISPER_TYPE: ("whisper", WHISPER),
     GAP_TYPE: ("gap", GAP),

@@ -13,6 +13,7 @@ from totemd.diagnosis.hindsight import revised_sentences, revisions
 from totemd.node.links import reachability
 from totemd.node.paths.prober import REPLIES_PER_S
 from totemd.node.paths.sightings import Anomaly
+from totemd.totem.capabilities import TOTEMD
 from totemd.web.incidents import group_by_incident
 from totemd.wire.echo import Echo
 from totemd.wire.packets import HoldCancel, PacketType, encode_echo, encode_hold_cancel
@@ -21,15 +22,17 @@ from worlds.noting import HistoryWorld
 
 
 class Probing(HistoryWorld):
-    """A cluster whose nodes probe, except those in `old`. Packets for which `drops` is true are lost."""
+    """A cluster whose nodes probe, except those that play `corosync`. Packets for which `drops` is true are lost."""
 
-    def __init__(self, count=3, old=()):
+    def __init__(self, count=3, corosync=()):
         self.drops = lambda **_: False
         self.echoes = []
         World.__init__(self, count, history=True, totem=(("token", "1000"),))
         for nodeid in self.hosts:
             self.start(nodeid)
-            if nodeid not in old:
+            if nodeid in corosync:
+                self.lives[nodeid].node.ring.records.declare(TOTEMD, supported=False)
+            else:
                 self.lives[nodeid].node.paths.enable()
         self.settle()
         self.run(3.0)
@@ -164,8 +167,8 @@ def test_a_healthy_ring_sends_few_echoes_and_has_a_full_matrix():
     assert all(0 < each.latency_ms < 50 and each.loss_percent == 0 for each in links)
 
 
-def test_an_older_node_gets_no_echoes():
-    cluster = Probing(old=(3,))
+def test_corosync_gets_no_echoes():
+    cluster = Probing(corosync=(3,))
     lose(cluster, 3, 0.5)
     cluster.run(30.0)
     assert {target for _, target in cluster.echoes} == {1, 2}

@@ -30,7 +30,7 @@ def failure_detector(data: bytes) -> None:
         else:
             everybody = tuple(range(1, NODES + 1))
             failed = tuple(nodeid for nodeid in everybody if first >> nodeid & 1)
-            join = packets.Join(sender, sender, node.ring.ring.seq, everybody, failed, 1, b"", b"", False, flags)
+            join = packets.Join(sender, sender, node.ring.ring.seq, everybody, failed, 1, b"", False, flags)
             packet = packets.encode_join(join)
         if event != WAIT:
             node.receive_datagrams([(packet, address(sender))], now)

@@ -67,7 +67,7 @@ def ring_packet(data: bytes) -> None:
         packet = packets.decode_packet(data)
     except BadPacket:
         packet = None
-    if packet is not None and not isinstance(packet, packets.Mcast | packets.Retired):
+    if packet is not None and not isinstance(packet, packets.Mcast):
         assert packets.decode_packet(_ENCODERS[type(packet)](packet)) == packet, packet
     jsonable(describe(data))
 
@@ -79,7 +79,6 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     packets.MergeDetect: packets.encode_merge_detect,
     packets.HoldCancel: packets.encode_hold_cancel,
     packets.Gap: packets.encode_gap,
-    packets.Alive: packets.encode_alive,
     packets.Beat: packets.encode_beat,
     packets.UnorderedUnicast: packets.encode_unordered_unicast,
     heartbeat.Heartbeat: packets.encode_heartbeat,

@@ -135,7 +135,7 @@ def test_refusals_change_nothing(edit, options, reason):
 def test_a_node_cannot_replace_itself():
     configuration = loaded(cluster(nodes=3))
     with pytest.raises(OperatorError, match="it is this node"):
-        plan_replacement(configuration, configuration.local, (), ())
+        plan_replacement(configuration, configuration.local, ())
 
 
 def test_every_former_host_stays_out():

@@ -1,4 +1,4 @@
-"""The fast path for in-order messages, and `Node.pass_plain_token`, give the same results as the general path."""
+"""The fast path for in-order messages gives the same results as the general path."""
 
 from random import Random
 
@@ -9,8 +9,6 @@ from simulator.schedules.faults import PRESETS
 from simulator.trace import Trace
 from totemd.node import Node
 from totemd.totem.ring import Ring
-from totemd.wire.packets import pack_plain_token
-from totemd.wire.sequencing import MARK_IDLE, TOKEN_MARK
 
 
 @pytest.fixture
@@ -30,27 +28,6 @@ def taken(monkeypatch):
 def disable_fast_path(monkeypatch):
     monkeypatch.setattr("totemd.totem.ring.take_in_order", lambda *_: 0)
     monkeypatch.setattr(Node, "messages_delivered", lambda *_: False)
-
-
-def test_pass_plain_token_forwards_a_plain_token_and_declines_anything_else(formed_world):
-    world = formed_world(2)
-    world.run(0.5)
-    node = world.lives[2].node
-    ordering, ring = node.ring.core.ordering, node.ring.core.membership.ring
-    source = next(source for source, nodeid in node.gate.senders.items() if nodeid == 1)
-    seq, number = ordering.aru, ordering.my_token_seq + 2
-    mark = TOKEN_MARK | MARK_IDLE
-    token = pack_plain_token(1, mark, seq, number, seq, 0, ring.rep, ring.seq, 0, 0, 0)
-    before = node.stats()
-    for data in (*(token[:size] for size in range(len(token))), token + bytes(16), bytes(len(token))):
-        assert not node.pass_plain_token(data, source, node.now)
-    assert not node.pass_plain_token(token, "unlisted", node.now)
-    node.gate.shut = True
-    assert not node.pass_plain_token(token, source, node.now)
-    node.gate.shut = False
-    assert node.stats() == before
-    assert node.pass_plain_token(token, source, node.now)
-    assert ordering.token_copy[1] == pack_plain_token(2, mark, seq, number + 1, seq, 0, ring.rep, ring.seq, 0, 0, 0)
 
 
 def converse(world, seed):

@@ -8,10 +8,10 @@ from markers import slow
 from totemd import __version__, limits
 from totemd.config.load import NETMTU_MIN
 from totemd.errors import Code, ServiceError
-from totemd.node.links import admission
-from totemd.totem import capabilities, older_nodes
+from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind
 from totemd.totem.membership import introductions
+from totemd.totem.records import MemberRecord
 from totemd.wire.member_records import Introduction, encode_introduction
 from worlds.node_world import World, lose
 
@@ -21,7 +21,7 @@ class Watched(World):
 
     def __init__(self, *arguments, **options):
         super().__init__(*arguments, **options)
-        self.installed, self.older = {}, set()
+        self.installed, self.without_record = {}, set()
 
     def start(self, nodeid):
         super().start(nodeid)
@@ -51,7 +51,7 @@ class Watcher:
         self.world, self.node = world, node
 
     def membership_changed(self, change):
-        if change.kind is MembershipKind.REGULAR and self.node.nodeid not in self.world.older:
+        if change.kind is MembershipKind.REGULAR and self.node.nodeid not in self.world.without_record:
             members = dict(self.node.ring.records.members)
             assert tuple(members) == change.members
             assert self.world.installed.setdefault(change.ring, members) == members
@@ -68,10 +68,10 @@ def started(count, **options):
 
 
 def send_instead(monkeypatch, world, change):
-    """Let the nodes in `world.older` send `change(packets)` in place of their records."""
+    """Let the nodes in `world.without_record` send `change(packets)` in place of their records."""
     introduce = introductions.introduce
     monkeypatch.setattr(
-        introductions, "introduce", lambda core: (change if core.me in world.older else list)(introduce(core))
+        introductions, "introduce", lambda core: (change if core.me in world.without_record else list)(introduce(core))
     )
 
 
@@ -81,9 +81,9 @@ def test_records_agree_under_loss_restarts_and_changes(seed, monkeypatch):
     random = Random(seed)
     count = random.randint(3, 6)
     world = Watched(count, seed, totem=[("netmtu", str(random.choice([NETMTU_MIN + 200, 1500])))])
-    world.older = set(random.sample(range(1, count + 1), random.choice([0, 0, 1, 2])))
+    world.without_record = set(random.sample(range(1, count + 1), random.choice([0, 0, 1, 2])))
     send_instead(monkeypatch, world, lambda packets: packets[:0])
-    newer = sorted(world.hosts.keys() - world.older)
+    newer = sorted(world.hosts.keys() - world.without_record)
     for nodeid in world.hosts:
         world.start(nodeid)
     reliable, wanted = world.network.arrivals, {}
@@ -104,45 +104,26 @@ def test_records_agree_under_loss_restarts_and_changes(seed, monkeypatch):
     world.form()
     world.run(0.5)
     assert [world.records(nodeid).values("test.step") for nodeid in newer] == [wanted] * len(newer)
-    assert world.records(newer[0]).all_have(capabilities.SEQUENCER) == (not world.older)
-    assert world.records(newer[0]).all_have(capabilities.TOTEMD)
+    assert world.records(newer[0]).all_have(capabilities.SEQUENCER) == (not world.without_record)
+    assert world.records(newer[0]).all_have(capabilities.TOTEMD) == (not world.without_record)
 
 
 @pytest.mark.plain
 @pytest.mark.parametrize("change", [lambda packets: [], lambda packets: [packets[0][:-1]]], ids=["none", "damaged"])
-def test_a_member_without_a_record_is_known_from_the_joins_that_others_got(change, monkeypatch):
+def test_a_member_without_a_record_counts_as_corosync(change, monkeypatch):
     world = started(3)
-    world.older = {3}
+    world.without_record = {3}
     send_instead(monkeypatch, world, change)
     world.hosts[2].joins_lost_until[3] = 1000.0
     world.form()
-    member = world.records(2).members[3]
-    assert member.capabilities >= {capabilities.TOTEMD, capabilities.BEATS, capabilities.SYNC_AT_ONCE}
-    assert member.capabilities.isdisjoint({capabilities.RECORD, capabilities.SEQUENCER})
-    assert member.entries == {}
+    for nodeid in (1, 2):
+        assert world.records(nodeid).members[3] == MemberRecord(frozenset(), {})
+        assert not world.records(nodeid).seems_to_run_totemd(3)
 
 
-@pytest.mark.plain
-@pytest.mark.parametrize("was_seen", [True, False])
-def test_a_member_lacks_a_capability_only_if_someone_has_seen_its_join(was_seen, monkeypatch):
-    world = started(3)
-    world.older = {3} if was_seen else {1, 3}
-    send_instead(monkeypatch, world, lambda packets: [])
-    world.hosts[2].joins_lost_until[3] = 1000.0
-    world.lives[3].node.ring.core.sends_copies = False
-    for life in world.living:
-        life.node.paths.enable()
-    world.form()
-    assert world.lives[2].node.paths.fallback._peer(3).supports is (False if was_seen else None)
-
-
-@pytest.mark.plain
-@pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize("exchanges", [False, True])
-def test_members_agree_on_who_exchanges_nodelists(exchanges, is_older, monkeypatch):
+def test_members_agree_on_who_exchanges_nodelists(exchanges):
     world = Watched(3)
-    world.older = {3} if is_older else set()
-    send_instead(monkeypatch, world, lambda packets: [])
     world.start(1)
     world.start(2)
     # Node 3 replaces a daemon of the other kind, and node 2 gets only the joins of that one.
@@ -158,20 +139,6 @@ def test_members_agree_on_who_exchanges_nodelists(exchanges, is_older, monkeypat
         world.hosts[2].joins_lost_until[3] = 1000.0
         world.crash(3)
         assert world.run(30, lambda: world.lives[2].node.ring.members == (1, 2))
-
-
-@pytest.mark.plain
-@pytest.mark.parametrize(("capability", "bit"), older_nodes.HANDSHAKE.items())
-def test_the_handshake_counts_only_for_a_member_without_a_record(capability, bit, monkeypatch):
-    monkeypatch.setattr(admission, "ANNOUNCED", admission.ANNOUNCED & ~bit)
-    world = started(3, totem=[("crypto_cipher", "aes128")])
-    world.older = {3}
-    send_instead(monkeypatch, world, lambda packets: [])
-    world.form()
-    envelope = world.lives[1].node.encrypted_envelope
-    lacking = {name: envelope.members_lacking(name) for name in older_nodes.HANDSHAKE}
-    assert lacking == {name: [3] if name == capability else [] for name in lacking}
-    assert envelope.members_without(bit) == [3]
 
 
 @pytest.mark.parametrize("mtu_bytes", [576, 1000])
@@ -201,8 +168,7 @@ def test_unknown_capabilities_and_full_records_pass_the_smallest_mtu():
 
 
 def test_the_records_of_the_largest_ring_fit_into_the_sequence_window():
-    sightings = tuple((index % 2, 0, 0) for index in range(limits.PROCESSOR_COUNT_MAX))
-    size = len(encode_introduction(Introduction(0, {}, sightings))) + limits.MEMBER_RECORD_BYTES_MAX
+    size = len(encode_introduction(Introduction(0, {}), limits.PROCESSOR_COUNT_MAX)) + limits.MEMBER_RECORD_BYTES_MAX
     packets = -(-size // (NETMTU_MIN - 2 * limits.MCAST_HEADER_SIZE))
     assert packets * limits.PROCESSOR_COUNT_MAX < limits.SEQUENCE_WINDOW - 1000
 

@@ -5,8 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from simulator.verbs import LIFE_ACTIONS, NETWORK_ACTIONS
-from totemd.totem import capabilities
-from worlds.node_world import World
 from worlds.noting import HistoryWorld
 
 
@@ -144,11 +142,3 @@ def test_a_host_reboot_is_distinguished_from_a_daemon_restart(cluster):
         cluster.events(1, "crashed")[1].text
         == "the host of node 1 was powered off or rebooted while the daemon was running"
     )
-
-
-def test_a_node_without_history_does_not_announce_the_feature():
-    world = World(2)
-    world.start(1)
-    world.run(1.0)
-    assert world.lives[1].node.reporter is None
-    assert capabilities.HISTORY not in world.lives[1].node.ring.records.own

@@ -10,7 +10,7 @@ from simulator.world import World
 from totemd.ipc.native.cfg_requests import HISTORY_S
 from totemd.record import replace
 from totemd.services.token_table import sha256
-from totemd.totem.capabilities import QUESTIONS
+from totemd.totem.capabilities import TOTEMD
 from worlds.detector_world import announce_pause, formed, lost_quorum, power_off, went_on_without
 from worlds.ipc_world import HELLO, Client
 
@@ -113,7 +113,7 @@ def test_a_survivor_that_cannot_be_asked_counts_as_without_the_witness():
     world = scheduled("votes 1 1 0", "quorum witness 1", *managed)
     world.run_until(10)
     members = world.lives[1].node.ring.records.members
-    members[2] = replace(members[2], capabilities=members[2].capabilities - {QUESTIONS})
+    members[2] = replace(members[2], capabilities=members[2].capabilities - {TOTEMD})
     verdict = Caller(world, 1).ask("stop_intent", nodeid=1).reply()
     assert (verdict["loses_quorum"], verdict["without_witness"]) == (True, [2])
 

@@ -39,7 +39,7 @@ def members(*, early=None):
     for nodeid in (1, 2, 3):
         world.start(nodeid)
     if early is not None:
-        world.lives[early].node.ring.records.declare(capabilities.BEATS, supported=False)
+        world.lives[early].node.ring.records.declare(capabilities.TOTEMD, supported=False)
     world.run(5)
     found = {nodeid: Member(life) for nodeid, life in world.lives.items()}
     world.run(1)
@@ -57,7 +57,7 @@ def test_unordered_unicast_reaches_one_node_without_the_token():
 
 @pytest.mark.parametrize(("early", "to", "size"), [(1, 1, 4), (None, 2, 4), (None, 1, 5000), (None, 9, 4)])
 def test_unordered_unicast_falls_back_to_multicast(early, to, size):
-    """The cases: an older node, the sender's own node, a node outside the ring, and an oversized message."""
+    """The cases: a corosync node, the sender's own node, a node outside the ring, and an oversized message."""
     world, found = members(early=early)
     found[2].whisper(to, bytes(size))
     world.run(0.1)

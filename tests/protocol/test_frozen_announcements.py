@@ -1,20 +1,14 @@
-"""The ways in which releases up to 0.3.0 announce what they support are frozen.
+"""The ways in which programs announce what they support outside the member record are frozen.
 
 If one of these tests fails, follow "Add a capability" in CONTRIBUTING.md instead of changing it.
 """
-
-import pytest
 
 from totemd.files.core import messages
 from totemd.files.store import server
 from totemd.ids import RingId
 from totemd.ipc.native import session
 from totemd.node.links import admission
-from totemd.services import versions
-from totemd.totem import capabilities, older_nodes
 from totemd.wire import changes, nodelists, packets, sync
-
-ALL = {value for name, value in vars(capabilities).items() if name.isupper()}
 
 
 def numbers(module, prefix=""):
@@ -23,21 +17,8 @@ def numbers(module, prefix=""):
 
 
 def test_the_bits_of_a_join():
-    assert numbers(packets, "FEATURE_") == [2, 4, 8, 16, 32, 64, 128]
-    assert numbers(packets, "JOIN_") == [1, 2, 4, 8, 16, 32, 64, 128, 255]
-    assert older_nodes.join_bits(ALL) == (0xF0, 0x60)
-
-
-@pytest.mark.parametrize(
-    ("features", "flags", "names"),
-    [
-        (0, 0xFF, ""),
-        (0x80, 0x9F, "totemd"),
-        (0xF1, 0x61, "totemd beats history sync-at-once echo copies"),
-    ],
-)
-def test_what_a_join_means(features, flags, names):
-    assert older_nodes.from_join(features, flags) == set(names.split())
+    assert numbers(packets, "FEATURE_") == [2, 4, 8, 128]
+    assert numbers(packets, "JOIN_") == [1, 2, 4, 8, 16, 96]
 
 
 def test_the_flags_of_service_messages():
@@ -47,11 +28,10 @@ def test_the_flags_of_service_messages():
     assert numbers(sync, "_AT_") == [1]
     assert numbers(changes, "FLAG_") == [1, 2, 4, 8, 16]
     assert (nodelists.FORMAT, numbers(nodelists, "FLAG_")) == (1, [1, 2])
-    assert numbers(versions, "ANNOUNCE") == [0]
 
 
 def test_the_bits_of_the_handshake():
-    assert (admission.FEATURES, admission.ANNOUNCED, admission.ASKS_FOR_ADDRESS) == (0, 83, 32)
+    assert (admission.FEATURES, admission._IMPLIED, admission.ASKS_FOR_ADDRESS) == (0, 83, 32)
 
 
 def test_the_levels_of_the_store():

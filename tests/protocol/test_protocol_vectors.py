@@ -31,7 +31,6 @@ from totemd.wire import (
     cmap,
     cpg,
     groups,
-    hearing,
     heartbeat,
     nodelists,
     packets,
@@ -46,11 +45,7 @@ from totemd_protocol.describe import describe, plain
 
 VECTORS = Path(__file__).parents[2] / "protocol" / "vectors"
 PACKETS = frozenset({"orf_token", "mcast", "merge_detect", "join", "commit_token", "hold_cancel"}) | {
-    "token_ask",
-    "token_loan",
-    "token_taken",
     "gap",
-    "alive",
     "beat",
     "whisper",
     "heartbeat",
@@ -96,8 +91,7 @@ def _load() -> Iterator[Vector]:
 
 
 ALL = list(_load())
-RETIRED = {"token_ask", "token_loan", "token_taken"}
-APART = RETIRED | {"native_frame", "reload_result"} | {kind for kind, _ in knet.DATAGRAMS.values()}
+APART = {"native_frame"} | {kind for kind, _ in knet.DATAGRAMS.values()}
 """Kinds without an entry in CODECS. They are tested below and in test_protocol_knet.py."""
 CODED = [vector for vector in ALL if vector.kind not in APART]
 
@@ -181,9 +175,11 @@ def _join(f: Fields, data: bytes) -> packets.Join:
     lists = tuple(f["proc_list"]), tuple(f["failed_list"])
     told = packets.FEATURE_NODELIST | packets.FEATURE_HEARING
     features = f["announcement"]["features"] & ~told if "announcement" in f else 0
-    tail = _tail(f, data, 33 + 4 * len(lists[0] + lists[1]), hearing.table_size(len(lists[0])))
+    nodelist, _ = _tail(f, data, 33 + 4 * len(lists[0] + lists[1]), 0)
     flags = f["header"]["encapsulated"] if features else 0
-    return packets.Join(f["header"]["nodeid"], f["system_from"], f["ring_seq"], *lists, features, *tail, False, flags)
+    return packets.Join(
+        f["header"]["nodeid"], f["system_from"], f["ring_seq"], *lists, features, nodelist, False, flags
+    )
 
 
 def _submission(f: Fields, _: bytes) -> sequencing.Submission:
@@ -342,17 +338,6 @@ CODECS: dict[str, Codec] = {
         packets.decode_packet,
         packets.encode_gap,
         lambda f, _: packets.Gap(f["header"]["nodeid"], _ring(f["ring"]), f["first"], f["packets"]),
-    ),
-    "alive": Codec(
-        packets.decode_packet,
-        packets.encode_alive,
-        lambda f, _: packets.Alive(
-            f["header"]["nodeid"],
-            _ring(f["ring"]),
-            f["token_age_ms"],
-            bool(f["asks"]),
-            tuple((member["age_ms"], member["sign"]) for member in f["members"]),
-        ),
     ),
     "beat": Codec(
         packets.decode_packet,
@@ -599,12 +584,6 @@ def test_native_frame_matches_vector(vector: Vector) -> None:
         assert FrameDecoder().feed(vector.data[:size]) == []
 
 
-@pytest.mark.parametrize("vector", [vector for vector in ALL if vector.kind in RETIRED], ids=_name)
-def test_only_the_header_of_a_retired_packet_is_read(vector: Vector) -> None:
-    for size in range(packets.HEADER_SIZE, len(vector.data) + 1):
-        assert packets.decode_packet(vector.data[:size]) == packets.Retired(vector.fields["header"]["nodeid"])
-
-
 def _named(name: str) -> bytes:
     return next(vector.data for vector in ALL if _name(vector) == name)
 
@@ -646,7 +625,7 @@ def test_cipher_suite_matches_vector(vector: Vector) -> None:
     plain = aead.decrypt(front[NONCE_AT:], vector.data[HEADER_SIZE:], front)
     assert front + aead.encrypt(front[NONCE_AT:], plain, front) == vector.data
     if not header.kind.is_control:
-        assert describe(plain)["kind"] == "token_taken"
+        assert describe(plain)["kind"] == "hold_cancel"
     else:
         expected = seal_messages.Challenge if header.kind.to_one else seal_messages.Hello
         assert isinstance(seal_messages.decode_message(plain), expected)

@@ -15,7 +15,7 @@ from totemd.services.questions.service import Questions
 from totemd.services.questions.topics import RELOAD_RESULT
 from totemd.services.reload_results import ReloadOutcome
 from totemd.totem.api import MembershipKind, RingMembership
-from totemd.totem.capabilities import QUESTIONS
+from totemd.totem.capabilities import TOTEMD
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.records import MemberRecord, MemberRecords
 from totemd.wire import cfg as wire
@@ -337,7 +337,7 @@ class Asking:
     def __init__(self, world: World, *, deaf: tuple[int, ...] = ()) -> None:
         self.outcomes: list[ReloadOutcome] = []
         self.world = world
-        world.records.install({n: MemberRecord(frozenset([] if n in deaf else [QUESTIONS]), {}) for n in (1, 2, 3)})
+        world.records.install({n: MemberRecord(frozenset([] if n in deaf else [TOTEMD]), {}) for n in (1, 2, 3)})
         self.members(1, 2, 3)
         world.cfg.reload_everywhere(self.outcomes.append)
         world.cfg.receive(wire.CfgFunction.RELOAD_CONFIG, 1, world.host.queue.pop())
@@ -368,7 +368,7 @@ def test_the_caller_gets_the_reload_result_of_every_node(world: World) -> None:
     assert world.host.timers == {}
 
 
-def test_departed_or_older_nodes_are_not_waited_for(world: World) -> None:
+def test_departed_or_corosync_nodes_are_not_waited_for(world: World) -> None:
     asking = Asking(world, deaf=(2,))
     assert asking.question.nodes == (3,)
     world.host.reloads.pop()("no")

@@ -396,14 +396,6 @@ def test_messages_that_are_not_valid() -> None:
     assert cmap.iterate() == []
 
 
-@pytest.mark.parametrize(("address", "keys"), [("10.0.0.1", [text("r(0) ip(10.0.0.1) ")]), (None, [])])
-def test_a_single_address_is_accepted_as_in_the_first_release(address: str | None, keys: list[CmapEntry]) -> None:
-    cluster = ServiceCluster(1, lambda host: Cmap(host, lambda nodeid: address))
-    cluster.form({1})
-    cluster.settle()
-    assert [entry for key, entry in cluster.nodes[1].service.iterate() if key.endswith(".ip")] == keys
-
-
 def test_members_come_and_go() -> None:
     cluster = CmapCluster(1, 1)
     cluster.form({1, 2})

@@ -93,7 +93,7 @@ def test_events_are_shared_even_if_the_disk_is_full():
     assert cluster.texts(2) == ["it is full"]
 
 
-def test_older_nodes_are_sent_no_history_messages():
+def test_corosync_nodes_are_sent_no_history_messages():
     cluster = Histories((1, 2, 3), old=(2, 3))
     cluster.form((1, 2, 3))
     cluster.nodes[1].note("started", "alone among others")

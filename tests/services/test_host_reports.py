@@ -19,7 +19,7 @@ from totemd.services.questions.service import Questions
 from totemd.services.questions.topics import HOST_REPORT
 from totemd.services.versions import ANNOUNCE_FUNCTION, Versions
 from totemd.totem.api import MembershipKind
-from totemd.totem.capabilities import QUESTIONS
+from totemd.totem.capabilities import TOTEMD
 from totemd.totem.records import MemberRecord, MemberRecords
 from totemd.wire.service import SERVICE_HEADER_SIZE, decode_service_header
 from worlds.service_cluster import FakeHost
@@ -34,7 +34,7 @@ class Ring:
         self.sent, self.inspections, self.hung = [], [], set()
         self.hosts, self.nodes, self.services = {n: FakeHost(n) for n in range(1, last + 1)}, {}, {}
         records = MemberRecords()
-        records.install({n: MemberRecord(frozenset([QUESTIONS] * (n < last)), {}) for n in self.hosts})
+        records.install({n: MemberRecord(frozenset([TOTEMD] * (n < last)), {}) for n in self.hosts})
         for n, host in self.hosts.items():
             host.syncing = False
             host.multicast = partial(self.multicast, n)

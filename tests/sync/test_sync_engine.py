@@ -190,7 +190,7 @@ def test_the_configuration_service_syncs_before_the_others() -> None:
 
 
 @pytest.mark.parametrize("delivered_early", [False, True])
-def test_one_older_member_forces_a_barrier_per_service(delivered_early: bool) -> None:
+def test_one_corosync_member_forces_a_barrier_per_service(delivered_early: bool) -> None:
     """A barrier that is delivered too early does not count, and is sent again."""
     bench = Bench()
     bench.at_once = True

@@ -2,7 +2,6 @@
 
 import pytest
 
-from totemd.totem.capabilities import TOTEMD
 from totemd.wire.packets import JOIN_WAITS, Join
 from worlds.scripted_ring import RING, START, ScriptedNode
 
@@ -14,7 +13,7 @@ def join(sender, failed=(1,), flags=0):
 def leave(answers, totemd=(2, 3), silence_s=1.0):
     """Let node 1 leave, and get one batch of answers per 15 ms. Return its number of leaves, and its exit in ms."""
     node = ScriptedNode(silence_s=silence_s)
-    node.core.records.last_known.update(dict.fromkeys(totemd, frozenset([TOTEMD])))
+    node.core.records.runs_totemd.update(dict.fromkeys(totemd, True))
     exits = []
     node.ring.leave(node.now, lambda: exits.append(node.now))
     for batch in answers:

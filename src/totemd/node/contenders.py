@@ -130,7 +130,7 @@ class Contenders:
             "auto_tie_breaker is set": settings.breaks_ties,
             "the cluster uses a quorum device": settings.device_model is not None,
             "the configuration has no nodelist": not votes,
-            "heartbeat failure detection is off, as a member runs corosync or totemd 0.1.0, "
+            "heartbeat failure detection is off, as a member runs corosync "
             "or has totem.silence set to 0": without_lease(self._core),
             "the nodes' nodelists may differ": unmanaged and (self._nodelists.waits_for or not electorate.agreed),
             "an operator has overridden the expected votes": self._votequorum.forced.reported is not None,

@@ -48,7 +48,7 @@ from totemd.node.going import GoingNodes
 from totemd.node.host import ServiceHost
 from totemd.node.keys import publish_services
 from totemd.node.links.arrival import arrange
-from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks, Plain, Sender
+from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks, Plain
 from totemd.node.links.gate import KEPT_OUT, Gate
 from totemd.node.links.mtu_exclusion import MtuExclusion
 from totemd.node.links.reachability import LinkQuality
@@ -97,13 +97,10 @@ from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Random
 from totemd.totem.membership.state import RING_SEQ_MARGIN
 from totemd.totem.ring import Ring
-from totemd.wire.cfg import RELOAD_RESULT_FUNCTION
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
 from totemd.wire.packets import (
     HEADER_SIZE,
-    PLAIN_TOKEN_HEAD,
-    PLAIN_TOKEN_SIZE,
     Join,
     PacketType,
 )
@@ -258,7 +255,6 @@ class Node:
         context, upcalls = self.context, Upcalls()
         parameters = self.envelope.ring_parameters(context.configuration.totem)
         self.ring: Ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, context.emit, ring_seq_margin)
-        self.ring.records.declare(capabilities.SYNC_AT_ONCE)
         self.ring.records.provide(capabilities.VERSION, __version__.encode)
         self.ring.core.traffic.has_multicast = context.configuration.transport.kind is TransportKind.UDP
         self.groups: Groups = Groups(self.ring, self, self.ring.payload_size)
@@ -383,12 +379,9 @@ class Node:
         self.gate.on_nodelist = self.nodelists.heard
         self.gate.on_kept_out = self.nodelists.refused
         self.pauses = Pauses(self.service_host("PAUSE"), self.ring, self._pause_announced, self._pause_must_hold)
-        self.ring.records.declare(capabilities.PAUSE_ABSENCE)
         self.readmissions = Readmissions(self.service_host("TOTEM"), self.ring)
         self.timeout_changes = TimeoutChanges(self.service_host("TOTEM"), self.ring)
         handlers: dict[int, Callable[[NodeId, bytes], None]] = {
-            # CFG-5: old daemons send their results unasked, which is no fault.
-            RELOAD_RESULT_FUNCTION: lambda sender, message: None,
             PAUSE_FUNCTION: self.pauses.receive,
             READMIT_FUNCTION: self.readmissions.receive,
             TIMEOUT_WANTED_FUNCTION: self.timeout_changes.receive_wanted,
@@ -655,7 +648,7 @@ class Node:
                 if packet.is_leave:
                     self.envelope.left(packet.system_from)
                 else:
-                    self.paths.peer(packet.system_from).sent_join(packet.flags)
+                    self.paths.peer(packet.system_from).sent_join(is_from_totemd=packet.is_from_totemd)
             self.ring.receive(packet, now)
             if self.context.stopping:
                 self._shutdown.leave_if_ring_changes()
@@ -673,16 +666,6 @@ class Node:
             self.gate.admit(opened[0], opened[1])
         except BadPacket as error:
             self.gate.dropped[error.reason] += 1
-
-    def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Handle `data` only if it is a token without retransmit requests. Return whether it was handled.
-
-        This method is kept for compatibility with earlier releases. `receive_datagrams` handles all kinds of packet.
-        """
-        if len(data) != PLAIN_TOKEN_SIZE or not data.startswith(PLAIN_TOKEN_HEAD) or sender not in self.gate.senders:
-            return False
-        self.receive_datagrams([(data, sender)], now, exhausted=False)
-        return True
 
     def use_token(self, now: float) -> None:
         """Send queued messages if the ring has a sequencer. Call after each batch of inputs."""
@@ -1056,10 +1039,6 @@ class Node:
             return False
         self.traffic.received(_CPG, _CPG_MCAST, len(bodies))
         return True
-
-    def configuration_changed(self, change: RingMembership) -> None:
-        """Alias of `membership_changed`, kept for compatibility with the first release."""
-        self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
         self.context.synchronizing = True

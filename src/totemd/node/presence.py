@@ -19,7 +19,7 @@ from totemd.services.cluster_version import shown_version
 from totemd.services.cpg import Cpg
 from totemd.services.cpg.events import CpgMember
 from totemd.services.votequorum.electorate import configured_device_votes
-from totemd.totem.capabilities import PAUSE_ABSENCE
+from totemd.totem.capabilities import TOTEMD
 from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 
@@ -126,7 +126,7 @@ class Presence:
 
     def all_honour_pauses(self) -> bool:
         """Return whether all daemons, runners and stores leave a paused node its services and locks."""
-        return self._ring.records.all_have(PAUSE_ABSENCE) and not self.programs_without_entry()
+        return self._ring.records.all_have(TOTEMD) and not self.programs_without_entry()
 
     def programs_without_entry(self) -> set[tuple[NodeId, Part]]:
         """Return the connected stores and runners that their node's record does not show, as before release 0.4."""

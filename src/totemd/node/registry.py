@@ -62,7 +62,7 @@ class ServiceRegistry:
             ring.request_token,
             completed,
             lambda level, text: context.log(level, "SYNC", text),
-            lambda _: ring.records.all_have(capabilities.SYNC_AT_ONCE),
+            lambda _: ring.records.all_have(capabilities.TOTEMD),
         )
         return self.sync
 

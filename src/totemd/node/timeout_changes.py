@@ -58,7 +58,6 @@ class TimeoutChanges:
         self._ready = (0, 0)
         """The ring number and the round in which this node has last said that it is ready."""
         self._waiting: list[tuple[float, Callable[[], None]]] = []
-        ring.records.declare(capabilities.TIMEOUT_CHANGES)
 
     @property
     def is_pending(self) -> bool:
@@ -151,8 +150,7 @@ class TimeoutChanges:
             self._offers_lease = False
         if not self._is_unknown_to_ring and not self._offers_sequencer:
             return
-        takes_messages = bool(core.detector.timeouts) and core.records.all_have(capabilities.TIMEOUT_CHANGES)
-        if own_ms and takes_messages and not self._offers_sequencer:
+        if own_ms and core.detector.timeouts and not self._offers_sequencer:
             if own_ms != self._told_ms and self._host.multicast(encode_step(TIMEOUT_WANTED_FUNCTION, ring_seq, own_ms)):
                 self._wanted = ring_seq, own_ms
         elif self._host.now >= self._configured_at + RING_DELAY_S:

@@ -34,7 +34,7 @@ class UnorderedUnicasts:
         """Send a client's message directly to one other member, outside the total order. Return whether it was sent.
 
         Nothing is sent if the data is too long or the membership is changing. The receiver must be a member that
-        supports direct messages, on a path that is not known to be broken.
+        runs totemd, on a path that is not known to be broken.
         """
         context = self._context
         core = self._ring.core
@@ -42,7 +42,7 @@ class UnorderedUnicasts:
             core.membership.state is not State.OPERATIONAL
             or context.synchronizing
             or nodeid == context.nodeid
-            or not core.records.has(nodeid, capabilities.BEATS)
+            or not core.records.has(nodeid, capabilities.TOTEMD)
             or not self._carries(nodeid)
         ):
             return False

@@ -61,7 +61,7 @@ class Host(Protocol):
     def sync_at_once(self) -> bool:
         """Whether all services synchronize in parallel after a membership change, instead of one after another.
 
-        Every member must support this; corosync and older totemd versions do not.
+        Every member must support this; corosync does not.
         """
 
     @property

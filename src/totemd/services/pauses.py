@@ -83,7 +83,7 @@ class Pauses:
                 Code.NOT_SUPPORTED,
                 "cannot ask the other nodes to tolerate a pause of this node, so the usual timeouts apply: "
                 "either this node is alone in the ring, or "
-                "not all members of this ring support announced pauses (corosync and older versions of totemd do not)",
+                "not all members of this ring support announced pauses (corosync does not)",
             )
         body = _SECONDS.pack(seconds) + (b"" if hold or self._must_hold() else _GO_ON)
         header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + len(body))

@@ -67,6 +67,8 @@ class Core:
         self.loopback: deque[bytes] = deque()
         self.on_broadcast: Callable[[bytes], None] = _ignore
         """Called after each broadcast other than a message, and after messages too if `copies_messages` is set."""
+        self.sends_copies = False
+        """Whether this node requests and sends unicast copies where multicast fails."""
         self.copies_messages = False
         self.on_unanswered: Callable[[NodeId], None] = _ignore
         """Called with a sequencer that does not answer this node."""
@@ -104,29 +106,6 @@ class Core:
         # A heartbeat timeout longer than the token timeout would never expire first.
         usable = parameters.heartbeat_failures_allowed > 0 and heartbeat < parameters.token_timeout_s
         self.heartbeat_timeout_s = heartbeat if usable else None
-
-    @property
-    def loan_answer_s(self) -> float:
-        """How long 0.2.0 waited for the answer to a token loan. Only kept because it is a released attribute."""
-        return min(self.parameters.token_retransmit_timeout_s / 10, 0.05)
-
-    @property
-    def answers_echoes(self) -> bool:
-        """Whether this node has the capability ECHO."""
-        return capabilities.ECHO in self.records.own
-
-    @answers_echoes.setter
-    def answers_echoes(self, value: bool) -> None:
-        self.records.declare(capabilities.ECHO, supported=value)
-
-    @property
-    def sends_copies(self) -> bool:
-        """Whether this node has the capability COPIES."""
-        return capabilities.COPIES in self.records.own
-
-    @sends_copies.setter
-    def sends_copies(self, value: bool) -> None:
-        self.records.declare(capabilities.COPIES, supported=value)
 
     def check(self) -> None:
         """Assert that the ring's protocol state is consistent. The simulator calls this after every input."""

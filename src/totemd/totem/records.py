@@ -10,8 +10,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.limits import DAEMON_ENTRIES_BYTES_MAX, PROCESSOR_COUNT_MAX
 from totemd.record import record
-from totemd.totem import older_nodes
-from totemd.totem.capabilities import CAPABILITIES, RECORD, TOTEMD
+from totemd.totem.capabilities import CAPABILITIES, IMPLIED, TOTEMD
 from totemd.wire.member_records import size_of
 from totemd.wire.packets import Join
 
@@ -26,8 +25,6 @@ class MemberRecord:
     entries: dict[str, bytes]
     revision: int = 0
     """The number of changes that the member's clients have made to their entries."""
-    is_known: bool = True
-    """False if the member has sent no record, and no member that sent one has seen its join."""
 
 
 def is_client_entry(name: str) -> bool:
@@ -40,7 +37,7 @@ class MemberRecords:
 
     def __init__(self) -> None:
         # This node's record, as the next ring will get it
-        self.own: set[str] = {TOTEMD, RECORD}
+        self.own: set[str] = {TOTEMD, *IMPLIED}
         """This node's capabilities."""
         self.client_entries: dict[str, bytes] = {}
         self.revision = 0
@@ -49,10 +46,8 @@ class MemberRecords:
         self.members: dict[NodeId, MemberRecord] = {}
         self._common = _NONE
         # Not agreed
-        self.last_known: dict[NodeId, frozenset[str]] = {}
-        """Each node's capabilities according to its last join or record."""
-        self.heard: set[NodeId] = set()
-        """The nodes whose joins have arrived since the installed ring began to change."""
+        self.runs_totemd: dict[NodeId, bool] = {}
+        """Whether each node runs totemd or corosync, according to its last join or record."""
 
     # This node's record
 
@@ -97,11 +92,6 @@ class MemberRecords:
         member = self.members.get(nodeid)
         return member is not None and capability in member.capabilities
 
-    def lacks(self, nodeid: NodeId, capability: str) -> bool:
-        """Return whether member `nodeid` is known to lack `capability`, which must be one that joins show."""
-        member = self.members.get(nodeid)
-        return member is not None and member.is_known and capability not in member.capabilities
-
     def values(self, name: str) -> dict[NodeId, bytes]:
         """Return the entry `name` of each member that has it, in order of node id. The values are unchecked input."""
         return {nodeid: member.entries[name] for nodeid, member in self.members.items() if name in member.entries}
@@ -111,10 +101,8 @@ class MemberRecords:
         self.members = members
         sets = [member.capabilities for member in members.values()]
         self._common = sets[0].intersection(*sets)
-        self.heard = set()
         for nodeid, member in members.items():
-            if member.is_known:
-                self._remember(nodeid, member.capabilities)
+            self._remember(nodeid, TOTEMD in member.capabilities)
 
     def revise(self, nodeid: NodeId, revision: int, entries: dict[str, bytes]) -> None:
         """Replace the entries of a member's clients, unless its record is as new."""
@@ -127,25 +115,20 @@ class MemberRecords:
 
     # While a ring forms
 
-    def seems_to_have(self, nodeid: NodeId, capability: str) -> bool:
-        """Return whether a node had `capability` when this node last learned of it. Other nodes may disagree."""
-        return capability in self.last_known.get(nodeid, _NONE)
+    def seems_to_run_totemd(self, nodeid: NodeId) -> bool:
+        """Return whether a node ran totemd when this node last learned of it. Other nodes may disagree."""
+        return self.runs_totemd.get(nodeid, False)
 
-    def note_join(self, join: Join, *, is_forming: bool) -> None:
-        """Note what a join announces. After a leave, any program may take the node's place."""
-        nodeid = join.system_from
+    def note_join(self, join: Join) -> None:
+        """Note which program has sent a join. After a leave, any program may take the node's place."""
         if join.is_leave:
-            self.last_known.pop(nodeid, None)
-            self.heard.discard(nodeid)
-            return
-        self._remember(nodeid, older_nodes.shown_by(join))
-        if is_forming:
-            self.heard.add(nodeid)
+            self.runs_totemd.pop(join.system_from, None)
+        else:
+            self._remember(join.system_from, join.is_from_totemd)
 
-    def _remember(self, nodeid: NodeId, names: frozenset[str]) -> None:
-        self.last_known.pop(nodeid, None)
-        self.last_known[nodeid] = names
-        if len(self.last_known) > PROCESSOR_COUNT_MAX:
-            oldest = next(iter(self.last_known))
-            del self.last_known[oldest]
-            self.heard.discard(oldest)
+    def _remember(self, nodeid: NodeId, runs_totemd: bool) -> None:
+        self.runs_totemd.pop(nodeid, None)
+        self.runs_totemd[nodeid] = runs_totemd
+        if len(self.runs_totemd) > PROCESSOR_COUNT_MAX:
+            oldest = next(iter(self.runs_totemd))
+            del self.runs_totemd[oldest]

@@ -14,7 +14,6 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.totem.api import Upper
 from totemd.totem.budget import DELAY_MIN_S
-from totemd.totem.capabilities import TOTEMD
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, Random
 from totemd.totem.detector import grants, heartbeats, rings, timeout_change, watch
@@ -232,7 +231,7 @@ class Ring:
         forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
             core.membership.state is State.OPERATIONAL and not core.membership.settled
         )
-        return forming and not all(core.records.seems_to_have(nodeid, TOTEMD) for nodeid in core.membership.new_memb)
+        return forming and not all(core.records.seems_to_run_totemd(nodeid) for nodeid in core.membership.new_memb)
 
     def abandon(self) -> None:
         """Stop without notifying the other nodes, as in a crash. `leave` can still notify them later."""

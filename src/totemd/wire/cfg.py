@@ -12,7 +12,6 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 _SERVICE: Final = 1 << 16
-RELOAD_RESULT_FUNCTION: Final = 1
 RELOAD_ERROR_MAX: Final = 1000
 """Maximum length in bytes of the reason why a reload was rejected."""
 

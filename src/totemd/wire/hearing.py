@@ -1,7 +1,6 @@
 """Encodes the list of members from which a node receives packets (protocol/, "Partial connectivity").
 
-The list is appended to merge detect packets. Older totemd versions also append a reachability table to join messages.
-This version ignores that table.
+The list is appended to merge detect packets.
 """
 
 from collections.abc import Collection
@@ -11,21 +10,10 @@ from typing import Final
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 
-ROLL: Final = 2
-"""Flag in a merge detect packet: the appended node list names the members that the sender receives packets from.
-
-A list without this flag comes from an older totemd release, and is ignored.
-"""
+# Release 0.6 reads this; it goes with the next release.
+_FLAGS: Final = 2
 
 COUNT_MAX: Final = 255
-
-
-def table_size(nodes: int) -> int:
-    """Return the size in bytes of the reachability table that older totemd releases append to join packets.
-
-    The table says which nodes receive packets from each other. `nodes` is the number of nodes in it.
-    """
-    return 1 + nodes * (2 + (nodes + 7) // 8)
 
 
 def heard_size(data: bytes) -> int:
@@ -33,14 +21,14 @@ def heard_size(data: bytes) -> int:
     return 2 + 4 * data[1] if len(data) > 1 else len(data)
 
 
-def encode_heard(flags: int, nodes: Collection[NodeId]) -> bytes:
+def encode_heard(nodes: Collection[NodeId]) -> bytes:
     """Encode the list of nodes from which this node receives packets. Only the 255 lowest ids are included."""
     some = sorted(nodes)[:COUNT_MAX]
-    return Struct(f"<BB{len(some)}I").pack(flags, len(some), *some)
+    return Struct(f"<BB{len(some)}I").pack(_FLAGS, len(some), *some)
 
 
-def decode_heard(data: bytes) -> tuple[int, tuple[NodeId, ...]]:
-    """Return (flags, node ids) from the list of reachable nodes that totemd appends to a merge detect packet.
+def decode_heard(data: bytes) -> tuple[NodeId, ...]:
+    """Return the node ids from the list of reachable nodes that totemd appends to a merge detect packet.
 
     Raise BadPacket if the length of `data` does not match the list's node count.
     """
@@ -50,5 +38,4 @@ def decode_heard(data: bytes) -> tuple[int, tuple[NodeId, ...]]:
             text=f"invalid merge detect message: its list of reachable nodes has {len(data)} bytes, "
             "which does not match the list's node count",
         )
-    flags, _, *nodes = Struct(f"<BB{data[1]}I").unpack(data)
-    return flags, tuple(nodes)
+    return Struct(f"<2x{data[1]}I").unpack(data)

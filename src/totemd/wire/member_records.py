@@ -1,9 +1,8 @@
 """Encoding and decoding of member records (protocol/, chapter "Member records")."""
 
 from collections.abc import Mapping, Sequence
-from itertools import groupby
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.limits import MEMBER_RECORD_BYTES_MAX
@@ -11,9 +10,6 @@ from totemd.record import record
 
 GUARANTEE_RECORD: Final = 0x0D12EC03
 """Marks the inner packet of a recovery message as a part of its sender's `Introduction`."""
-
-Sighting: TypeAlias = tuple[int, int, int]
-"""What one node knows about another from its joins: (how recent that is, feature bits, join flags)."""
 
 _HEAD: Final = Struct("<QH")
 _RUN: Final = Struct("<HBBB")
@@ -27,8 +23,6 @@ class Introduction:
 
     revision: int
     entries: dict[str, bytes]
-    sightings: tuple[Sighting, ...]
-    """One for each member, in order of node id. They stand in for the records of members that send none."""
 
 
 def size_of(entries: Mapping[str, bytes]) -> int:
@@ -63,21 +57,21 @@ def _unpack(layout: Struct, data: bytes, offset: int) -> Sequence[int]:
     return layout.unpack_from(data, offset)
 
 
-def encode_introduction(introduction: Introduction) -> bytes:
-    runs = [_RUN.pack(len(list(run)), *sighting) for sighting, run in groupby(introduction.sightings)]
-    return _HEAD.pack(introduction.revision, len(runs)) + b"".join(runs) + _pack_entries(introduction.entries)
+def encode_introduction(introduction: Introduction, member_count: int) -> bytes:
+    """Encode an introduction to a ring of `member_count` members."""
+    # The run says that a member without a record has no capabilities.
+    # Release 0.6 reads this; it goes with the next release.
+    run = _RUN.pack(member_count, 1, 0, 0)
+    return _HEAD.pack(introduction.revision, 1) + run + _pack_entries(introduction.entries)
 
 
-def decode_introduction(data: bytes, member_count: int) -> Introduction:
-    """Decode an introduction to a ring of `member_count` members. Raise BadPacket if it is malformed."""
+def decode_introduction(data: bytes) -> Introduction:
+    """Decode an introduction. Raise BadPacket if it is malformed."""
     revision, run_count = _unpack(_HEAD, data, 0)
-    runs = [_unpack(_RUN, data, _HEAD.size + index * _RUN.size) for index in range(run_count)]
-    if (count := sum([run[0] for run in runs])) != member_count:
-        raise BadPacket("member record counts", f"it describes {count} members, expected {member_count}")
-    sightings: list[Sighting] = []
-    for length, recency, features, flags in runs:
-        sightings += [(recency, features, flags)] * length
-    return Introduction(revision, _unpack_entries(data[_HEAD.size + run_count * _RUN.size :]), tuple(sightings))
+    entries_at = _HEAD.size + run_count * _RUN.size
+    if len(data) < entries_at:
+        raise BadPacket("member record truncated", f"{len(data)} bytes, expected at least {entries_at}")
+    return Introduction(revision, _unpack_entries(data[entries_at:]))
 
 
 def encode_revision(revision: int, entries: Mapping[str, bytes]) -> bytes:

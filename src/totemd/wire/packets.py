@@ -21,7 +21,7 @@ from totemd.limits import MCAST_HEADER_SIZE, PROCESSOR_COUNT_MAX, RETRANSMIT_ENT
 from totemd.record import record
 from totemd.wire import sequencing
 from totemd.wire.echo import Echo, pack_echo, unpack_echo
-from totemd.wire.hearing import heard_size, table_size
+from totemd.wire.hearing import heard_size
 from totemd.wire.heartbeat import Heartbeat, Probe, pack_heartbeat, pack_probe, unpack_heartbeat, unpack_probe
 from totemd.wire.sequencing import Progress, Refusal, Submission
 
@@ -41,11 +41,7 @@ class PacketType(IntEnum):
     JOIN = 3
     COMMIT_TOKEN = 4
     HOLD_CANCEL = 5
-    # Between totemd nodes only. The first four are sent only by older releases.
-    TOKEN_ASK = 64
-    TOKEN_LOAN = 65
-    TOKEN_TAKEN = 66
-    ALIVE = 67
+    # Between totemd nodes only.
     BEAT = 68
     WHISPER = 69
     GAP = 70
@@ -77,8 +73,6 @@ _COMMIT: Final = Struct("<HbbbIIIIQIii")
 _COMMIT_ENTRY: Final = Struct("<IQIII")
 _FEATURES: Final = Struct("<IHH")
 _GAP: Final = Struct("<HbbbIIIQIB")
-_ALIVE: Final = Struct("<HbbbIIIQHBH")
-_ALIVE_ENTRY: Final = Struct("<HB")
 _BEAT: Final = Struct("<HbbbIIIQIIH")
 _BEAT_ENTRY: Final = Struct("<IIB")
 _ROUND_TRIP: Final = Struct("<I")
@@ -88,31 +82,20 @@ _WHISPER: Final = Struct("<HbbbIIIQIB")
 FEATURES_MAGIC: Final = 0x3A746F74
 """The magic number ("tot:") that starts the list of supported features that totemd appends to a join message."""
 FEATURES_VERSION: Final = 1
-# Bit 1 is never set: with it, releases up to 0.2.0 offer to lend the token.
 # The decoder clears this bit, so decoded packets do not show it.
 FEATURE_NODELIST: Final = 2
 """Feature bit that marks a join or merge detect packet as having the sender's nodelist appended."""
 # The data precedes any appended nodelist. The decoder clears this bit, so decoded packets do not show it.
 FEATURE_HEARING: Final = 4
-"""Feature bit: this join or merge detect packet also reports which nodes hear (receive packets from) which."""
+"""Feature bit: this merge detect packet also lists the nodes that its sender hears (receives packets from)."""
 FEATURE_LAST_WILL: Final = 8
 """Feature bit in a leave message: the daemon has crashed, and a helper process sent the message on its behalf."""
-FEATURE_HISTORY: Final = 16
-"""Feature bit: the sender takes part in replicating the log of cluster events."""
 LEAVE_LACKS_DISK: Final = 16
-"""The same bit in a leave message, which announces no features: the sender leaves because it cannot write."""
-FEATURE_BEATS: Final = 32
-"""Feature bit: the sender understands `Beat` packets (keepalives with loss statistics) and `UnorderedUnicast`
-packets.
-"""
-FEATURE_AT_ONCE: Final = 64
-"""Feature bit: after a membership change, the sender can synchronize all services together instead of one after
-another."""
-FEATURE_GAPS: Final = 128
-"""Feature bit: the sender accepts `Gap` packets, which request retransmissions without waiting for the token."""
-# The upper byte must stay 0: older releases read it as their failure timeout.
+"""Feature bit in a leave message: the sender leaves because it cannot write."""
+FEATURE_TOTEMD: Final = 128
+"""Feature bit in every join of totemd. corosync's joins have no feature bits."""
 
-# Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
+# Header byte 4 of a join, which corosync leaves 0 and ignores.
 JOIN_LEASE: Final = 1
 """Join flag: the sender runs totemd's failure detector. Its quorum vote is a lease, which expires unless renewed."""
 # The wait ends when the quorum lease that the sender granted to that node expires.
@@ -126,13 +109,9 @@ JOIN_UNILATERAL: Final = 4
 JOIN_QUORATE: Final = 8
 JOIN_FRESH: Final = 16
 """Join flag: the sender has not shared a ring with any other node since it started."""
-JOIN_ECHO: Final = 32
-"""Join flag: the sender answers `Echo` packets, which test network paths for diagnosis."""
-JOIN_COPIES: Final = 64
-"""Join flag: the sender requests and sends unicast copies of broadcasts where multicast fails."""
-JOIN_SEQUENCER: Final = 128
-"""Join flag of 0.3.0: the sender supports the sequencer of that release."""
-JOIN_FLAGS: Final = 255
+# Release 0.6 reads this; it goes with the next release.
+JOIN_IMPLIED: Final = 32 | 64
+"""Join flags for what every totemd does: it answers `Echo` packets, and sends unicast copies."""
 
 LEASES_MAGIC: Final = b"tot;"
 """The marker that starts totemd's extension of the commit token. Each member's failure timeout follows it."""
@@ -219,8 +198,6 @@ class Join:
     """The bit mask of totemd protocol extensions that the sender supports; 0 for a corosync node."""
     nodelist: bytes = b""
     """The sender's encoded nodelist; empty if it is not included."""
-    hearing: bytes = b""
-    """A table of which nodes can reach each other, which older totemd versions append to a join. It is ignored."""
     # The lists are then no longer the sender's own, so the join does not count for consensus.
     clipped: bool = False
     """Whether the local node removed disallowed nodes from `proc_list` or `failed_list` after receiving this join."""
@@ -231,6 +208,11 @@ class Join:
     def is_leave(self) -> bool:
         """Whether this is a leave: the header's node id is 0, and the sender is last in its own failed list."""
         return self.sender == LEAVE_SENDER
+
+    @property
+    def is_from_totemd(self) -> bool:
+        """Whether totemd has sent this join. A leave does not show that."""
+        return self.features != 0
 
     @property
     def is_will(self) -> bool:
@@ -272,13 +254,6 @@ class CommitToken:
 
 
 @record
-class Retired:
-    """A packet with which releases up to 0.2.0 lend the token. It is ignored."""
-
-    sender: NodeId
-
-
-@record
 class Gap:
     """A unicast request that a member retransmit `count` messages, starting at sequence number `first`."""
 
@@ -288,24 +263,6 @@ class Gap:
     count: int
     is_doubtful: bool = False
     """Whether many messages that the sender has lately requested were only late."""
-
-
-@record
-class Alive:
-    """An obsolete heartbeat packet. It is decoded only so that older totemd nodes do not cause packet errors."""
-
-    sender: NodeId
-    ring: RingId
-    token_age_ms: int
-    """Time since the token last visited the sender."""
-    asks: bool
-    """Whether the sender of this heartbeat asks each receiver to answer with a heartbeat."""
-    seen: tuple[tuple[int, int], ...]
-    """An (age, host status) pair for each member, in order of node id.
-
-    The age is the milliseconds since any node received a packet from that member. It is 0xFFFF if none has since the
-    token became overdue.
-    """
 
 
 @record
@@ -325,7 +282,7 @@ class Beat:
     255 if unknown.
     """
     round_trips_us: tuple[int, ...] = ()
-    """The sender's round-trip time to each member, or 0 if unknown. Empty if omitted, as by older versions."""
+    """The sender's round-trip time to each member, or 0 if unknown. Empty if it does not fit in the packet."""
     wall_clock_us: int = 0
     """The sender's Unix time, or 0 if unknown. It is sent only together with `round_trips_us`."""
 
@@ -353,9 +310,7 @@ Packet: TypeAlias = (
     | Join
     | CommitToken
     | HoldCancel
-    | Retired
     | Gap
-    | Alive
     | Beat
     | UnorderedUnicast
     | Heartbeat
@@ -480,7 +435,7 @@ def _decode_merge_detect(data: bytes) -> MergeDetect:
     if len(data) < _MERGE.size:
         raise BadPacket("merge detect truncated", f"{len(data)} bytes, expected at least {_MERGE.size}")
     (_, _, _, _, sender, _, system_from, rep, seq) = _MERGE.unpack_from(data)
-    _, nodelist, heard = _decode_tail(data, _MERGE.size, None)
+    _, nodelist, heard = _decode_tail(data, _MERGE.size)
     return MergeDetect(sender, system_from, RingId(rep, seq), nodelist, heard)
 
 
@@ -518,16 +473,15 @@ def _decode_join(data: bytes) -> Join:
             f"the join message has {len(data)} bytes, too few for its {procs} known and {failed} failed nodes",
         )
     nodes = Struct(f"<{procs + failed}I").unpack_from(data, _JOIN.size)
-    features, nodelist, hearing = _decode_tail(data, end, procs)
-    flags = flags & JOIN_FLAGS if features else 0
-    return Join(sender, system_from, ring_seq, nodes[:procs], nodes[procs:], features, nodelist, hearing, False, flags)
+    features, nodelist, _ = _decode_tail(data, end)
+    flags = flags if features else 0
+    return Join(sender, system_from, ring_seq, nodes[:procs], nodes[procs:], features, nodelist, False, flags)
 
 
-def _decode_tail(data: bytes, offset: int, nodes: int | None) -> tuple[int, bytes, bytes]:
+def _decode_tail(data: bytes, offset: int) -> tuple[int, bytes, bytes]:
     """Split the extension data that totemd appends to a join or merge detect packet, starting at `offset`.
 
-    Return (feature bits, encoded nodelist, encoded reachable nodes). Unrecognized trailing bytes are ignored. For a
-    join, `nodes` is the length of the proc list. For a merge detect, pass None.
+    Return (feature bits, encoded nodelist, encoded reachable nodes). Unrecognized trailing bytes are ignored.
     """
     if len(data) < offset + _FEATURES.size:
         return 0, b"", b""
@@ -535,7 +489,7 @@ def _decode_tail(data: bytes, offset: int, nodes: int | None) -> tuple[int, byte
     offset += _FEATURES.size
     end = offset
     if features & FEATURE_HEARING:
-        end += heard_size(data[offset:]) if nodes is None else table_size(nodes)
+        end += heard_size(data[offset:])
     nodelist = data[end:] if features & FEATURE_NODELIST else b""
     return features & ~(FEATURE_NODELIST | FEATURE_HEARING), nodelist, data[offset:end]
 
@@ -574,7 +528,7 @@ def encode_join(join: Join) -> bytes:
         len(join.proc_list), len(join.failed_list), join.ring_seq,
     )  # fmt: skip
     nodes = (*join.proc_list, *join.failed_list)
-    return head + Struct(f"<{len(nodes)}I").pack(*nodes) + _encode_tail(join.features, join.nodelist, join.hearing)
+    return head + Struct(f"<{len(nodes)}I").pack(*nodes) + _encode_tail(join.features, join.nodelist, b"")
 
 
 def _decode_commit_token(data: bytes) -> CommitToken:
@@ -624,10 +578,6 @@ def encode_commit_token(token: CommitToken) -> bytes:
     return head + Struct(f"<{count}I").pack(*token.members) + entries + leases
 
 
-def _decode_retired(data: bytes) -> Retired:
-    return Retired(_HEADER.unpack_from(data)[4])
-
-
 def _decode_gap(data: bytes) -> Gap:
     if len(data) < _GAP.size:
         raise BadPacket(
@@ -641,31 +591,6 @@ def encode_gap(gap: Gap) -> bytes:
     """Encode a unicast request that a member retransmit missing messages."""
     ring, flags = gap.ring, int(gap.is_doubtful)
     return _GAP.pack(MAGIC, VERSION, PacketType.GAP, flags, gap.sender, 0, ring.rep, ring.seq, gap.first, gap.count)
-
-
-def _decode_alive(data: bytes) -> Alive:
-    if len(data) < _ALIVE.size:
-        raise BadPacket(
-            "alive truncated", text=f"an old-format heartbeat has {len(data)} bytes, expected at least {_ALIVE.size}"
-        )
-    (_, _, _, _, sender, _, rep, seq, token_age_ms, asks, count) = _ALIVE.unpack_from(data)
-    end = _ALIVE.size + count * _ALIVE_ENTRY.size
-    if not 1 <= count <= PROCESSOR_COUNT_MAX or len(data) < end:
-        raise BadPacket(
-            "alive truncated", text=f"an old-format heartbeat of {len(data)} bytes has the invalid member count {count}"
-        )
-    seen = tuple(_ALIVE_ENTRY.iter_unpack(data[_ALIVE.size : end]))
-    return Alive(sender, RingId(rep, seq), token_age_ms, bool(asks), seen)
-
-
-def encode_alive(alive: Alive) -> bytes:
-    """Encode the heartbeat packet that older totemd versions use."""
-    ring = alive.ring
-    head = _ALIVE.pack(
-        MAGIC, VERSION, PacketType.ALIVE, 0, alive.sender, 0, ring.rep, ring.seq,
-        alive.token_age_ms, alive.asks, len(alive.seen),
-    )  # fmt: skip
-    return head + b"".join(_ALIVE_ENTRY.pack(*seen) for seen in alive.seen)
 
 
 def _decode_beat(data: bytes) -> Beat:
@@ -824,11 +749,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.JOIN: _decode_join,
     PacketType.COMMIT_TOKEN: _decode_commit_token,
     PacketType.HOLD_CANCEL: _decode_hold_cancel,
-    PacketType.TOKEN_ASK: _decode_retired,
-    PacketType.TOKEN_LOAN: _decode_retired,
-    PacketType.TOKEN_TAKEN: _decode_retired,
     PacketType.GAP: _decode_gap,
-    PacketType.ALIVE: _decode_alive,
     PacketType.BEAT: _decode_beat,
     PacketType.WHISPER: _decode_whisper,
     PacketType.HEARTBEAT: _decode_heartbeat,

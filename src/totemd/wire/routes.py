@@ -1,6 +1,6 @@
 """The marks that tell a unicast from a multicast, and the request for copies (protocol/, "Partial connectivity").
 
-Both use the header's `target_nodeid`, which corosync and older versions ignore on udp.
+Both use the header's `target_nodeid`, which corosync ignores on udp.
 """
 
 from enum import IntEnum

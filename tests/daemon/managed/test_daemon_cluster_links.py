@@ -40,7 +40,7 @@ def test_a_removed_member_is_left_out_of_the_link_trial():
         return []
 
     text = cluster(nodes=2)
-    made = front(text, (1, 2, 3), SimpleNamespace(members_lacking=lambda capability: []))
+    made = front(text, (1, 2, 3), SimpleNamespace())
     made._trier = SimpleNamespace(problems=problems)
     plan = plan_link(loaded(text), {"n1": "198.51.100.1", "n2": "198.51.100.2"})
     assert trio.run(made._try, plan) == []

@@ -35,7 +35,6 @@ from totemd.wire.packets import (
     GUARANTEE_SAFE,
     JOIN_FRESH,
     JOIN_LEASE,
-    Alive,
     Beat,
     CommitEntry,
     CommitToken,
@@ -45,7 +44,6 @@ from totemd.wire.packets import (
     MergeDetect,
     OrfToken,
     Packet,
-    Retired,
     UnorderedUnicast,
     decode_packet,
     unbundled,
@@ -80,8 +78,6 @@ def packet_line(packet: Packet) -> str:
         entries = " ".join(_entry_text(entry) for entry in packet.entries)
         place = f"{packet.memb_index}/{len(packet.members)}"
         return f"commit ring={ring_text(packet.ring)} members={nodes_text(packet.members)} at={place} [{entries}]"
-    if isinstance(packet, Retired):
-        return f"retired from={packet.sender}"
     if isinstance(packet, Submission):
         place = f"term={packet.term} index={packet.index} stamp={packet.stamp}"
         return f"submission ring={ring_text(packet.ring)} from={packet.sender} {place} {len(packet.payload)} bytes"
@@ -91,8 +87,6 @@ def packet_line(packet: Packet) -> str:
         return f"progress ring={ring_text(packet.ring)} aru={packet.aru} stable={packet.stable}{' asks' * packet.asks}"
     if isinstance(packet, Gap):
         return f"gap ring={ring_text(packet.ring)} first={packet.first} count={packet.count}"
-    if isinstance(packet, Alive):
-        return f"alive ring={ring_text(packet.ring)}"
     if isinstance(packet, Heartbeat):
         reports = " ".join(f"{r.nodeid}:{r.condition}/{r.flags}/{r.grant_ms}ms" for r in packet.reports)
         return f"heartbeat from={packet.sender} ring={ring_text(packet.ring)} flags={packet.flags} [{reports}]"

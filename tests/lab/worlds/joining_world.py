@@ -120,7 +120,7 @@ class World:
         return loaded(self.text)
 
     def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
-        return plan_replacement(self.configuration, node, self.running, ())
+        return plan_replacement(self.configuration, node, self.running)
 
     def record(self) -> bytes:
         version = self.configuration.config_version

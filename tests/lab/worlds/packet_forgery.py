@@ -179,7 +179,7 @@ class Forger:
         sender = random.choice((join.sender, join.sender, LEAVE_SENDER))
         proc = join.proc_list if random.random() < 0.5 else (join.system_from, *self._some_nodes(383))
         failed = join.failed_list if random.random() < 0.3 else self._some_nodes(384)
-        extras = random.choice(((), (join.features, b"", b"", False, random.randrange(256))))
+        extras = random.choice(((), (join.features, b"", False, random.randrange(256))))
         return encode_join(Join(sender, join.system_from, self._seq(join.ring_seq), proc, failed, *extras))
 
     def _heartbeat(self, heartbeat: Heartbeat) -> bytes:

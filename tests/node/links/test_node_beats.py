@@ -41,11 +41,11 @@ def test_all_nodes_name_the_one_that_loses_packets():
     assert 0.2 < hearing[2]["latency_ms"] < 2
 
 
-def test_no_heartbeats_are_sent_with_an_older_node_in_the_ring():
+def test_no_heartbeats_are_sent_with_corosync_in_the_ring():
     world = World(3)
     for nodeid in (1, 2, 3):
         world.start(nodeid)
-    world.lives[2].node.ring.records.declare(capabilities.BEATS, supported=False)
+    world.lives[2].node.ring.records.declare(capabilities.TOTEMD, supported=False)
     world.run(10)
     first = world.lives[1].node
     assert first.ring.members == (1, 2, 3)

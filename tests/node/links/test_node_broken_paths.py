@@ -168,18 +168,6 @@ def test_a_healthy_ring_sends_no_copies_and_a_repaired_one_ends_them():
     assert (ring.unicasts, ring.warned("multicast"), ring.lives[1].node.ring.ring) == ([], set(), installed)
 
 
-def test_an_older_member_gets_copies_without_asking():
-    """[CUT-35]"""
-    ring = Ring(3)
-    ring.start(3)
-    older = ring.lives[3].node
-    older.ring.core.sends_copies = older.paths.fallback._enabled = False
-    ring.form().run(3)
-    ring.stop_multicast([2, 3])
-    ring.run(25)
-    assert ring.delivery_s(1, ring.hosts) < 0.01
-
-
 @given(st.lists(st.tuples(st.booleans(), st.floats(0.4, 20)), max_size=60))
 def test_intermittent_multicast_does_not_end_the_copies(spells):
     """[CUT-34]"""

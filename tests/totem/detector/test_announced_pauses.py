@@ -12,9 +12,8 @@ from simulator.world import World
 from totemd.client import files, open_files
 from totemd.client.blocking import connect
 from totemd.testing import Cluster
-from totemd.totem.capabilities import PAUSE_ABSENCE
 from totemd_lab.waiting import wait_until
-from worlds.detector_world import announce_pause, form_anew, formed, lost_quorum, overlaps, rings, went_on_without
+from worlds.detector_world import announce_pause, formed, lost_quorum, overlaps, rings, went_on_without
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -39,16 +38,12 @@ def test_the_others_go_on_and_repeated_pauses_cause_no_quarantine(seed):
 
 @pytest.mark.parametrize(
     ("count", "paused", "cause"),
-    [(2, [2], "votes"), (3, [1, 2, 3], "votes"), (3, [2], "leave"), (3, [2], "libcpg"), (3, [2], "older member")],
+    [(2, [2], "votes"), (3, [1, 2, 3], "votes"), (3, [2], "leave"), (3, [2], "libcpg")],
 )
 def test_the_ring_waits_if_it_must(count, paused, cause):
     world = formed(count)
     if cause == "libcpg":
         world.lives[2].node.cpg.connect(Mock())
-    elif cause == "older member":
-        world.lives[3].node.ring.records.declare(PAUSE_ABSENCE, supported=False)
-        form_anew(world, 1)
-        world.run(2)
     for nodeid in paused:
         announce_pause(world, nodeid, 20, hold=False)
     if cause == "leave":

@@ -4,7 +4,6 @@ import pytest
 
 from totemd.errors import BadPacket
 from totemd.node.timeout_changes import TIMEOUT_READY_FUNCTION, TIMEOUT_WANTED_FUNCTION, encode_step
-from totemd.totem.capabilities import TIMEOUT_CHANGES
 from totemd.totem.detector import heartbeats
 from totemd.wire.heartbeat import SHORTENS, Heartbeat
 from worlds.detector_world import (
@@ -61,12 +60,6 @@ def failover_s(world, nodeid):
     assert lost_quorum(world, since) == {nodeid}
     assert overlaps(world) == []
     return world.now - since
-
-
-def like_an_older_release(world, nodeid):
-    world.lives[nodeid].node.ring.records.declare(TIMEOUT_CHANGES, supported=False)
-    form_anew(world, nodeid)
-    world.run(1)
 
 
 @pytest.mark.parametrize("victim", ALL)
@@ -258,19 +251,6 @@ def test_a_pause_outlasts_a_lowered_timeout():
     world.run(8)
     assert not rings(world, since)
     assert not lost_quorum(world, since)
-
-
-@pytest.mark.parametrize(("before_ms", "after_ms"), [(1000, 5000), (5000, 1000)])
-def test_beside_an_older_release_one_ring_brings_the_timeout(before_ms, after_ms):
-    world = formed(3, silence_ms=before_ms)
-    like_an_older_release(world, 3)
-    since = world.now
-    reloaded(world, ALL, silence=after_ms)
-    world.run(6)
-    assert reported(world) == [after_ms / 1000] * 3
-    assert len(rings(world, since)) == 1
-    assert not lost_quorum(world, since)
-    assert after_ms / 1000 < failover_s(world, 3) < after_ms / 1000 + 1
 
 
 @pytest.mark.parametrize("apart_s", [0, 2])

@@ -57,7 +57,6 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.link_trials import IDENT_SIZE
 from totemd.services.quorum import MODEL_MEMBERSHIP
-from totemd.totem.capabilities import LINKS, NODE_REPLACEMENT, PROBE_PROOFS
 from totemd.wire.replicas import ReplicaSet
 
 LEAVE_PAUSE_S: Final = 0.2
@@ -275,18 +274,8 @@ class ClusterFront:
         self._answer(add, done)
 
     async def _try(self, plan: NewLink) -> list[str]:
-        """Test a new network link between all members before it is added, and return the problems found.
-
-        Raises OperatorError if a member's totemd is too old to support several links.
-        """
-        assert self._node.encrypted_envelope is not None, "else there is no plan"
+        """Test a new network link between all members before it is added, and return the problems found."""
         members = self._listed_members()
-        early = [self._name_of(nodeid) for nodeid in self._node.encrypted_envelope.members_lacking(LINKS)]
-        if early:
-            raise OperatorError(
-                f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
-                "the same totemd version as on this node everywhere, then add the link again"
-            )
         trial = Trial(
             self._random_bytes(IDENT_SIZE), plan.number, {nodeid: plan.addresses[nodeid] for nodeid in members}
         )
@@ -364,10 +353,9 @@ class ClusterFront:
 
         Raise OperatorError if the node cannot be replaced now.
         """
-        envelope, cases = self._node.encrypted_envelope, self._node.ring.core.detector.quarantine.cases
+        cases = self._node.ring.core.detector.quarantine.cases
         quarantined = [nodeid for nodeid, case in cases.items() if case.is_present(trio.current_time())]
-        outdated = [] if envelope is None else envelope.members_lacking(NODE_REPLACEMENT)
-        host = plan_replacement(self.configuration, node, {*self._members(), *quarantined}, outdated)
+        host = plan_replacement(self.configuration, node, {*self._members(), *quarantined})
         if self.quorate:
             self._departures.check_replaceable(node.nodeid)
         return host
@@ -430,19 +418,11 @@ class ClusterFront:
             secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
         )
         secret = next(of_order, b"")
-        proving = [target.nodeid for target in order.members if self._sends_probe_proof(target.nodeid)]
-        needs_multicast = not self._node.paths.fallback.is_supported_by([target.nodeid for target in order.members])
+        proving = [target.nodeid for target in order.members]
+        needs_multicast = not self._node.paths.fallback.is_supported_by(proving)
         ways = [(nodeid, asked) for nodeid in proving for asked in (order.kinds if needs_multicast else (ASK_UNICAST,))]
         wanted = (answer_proof(secret, self._cluster_id, order.probe_id, way, address) for way in ways)
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
-
-    def _sends_probe_proof(self, nodeid: NodeId) -> bool:
-        """Return whether member `nodeid` includes a secret value in its replies to a joining host's test packets.
-
-        The host presents the value as proof that it received the reply. Older totemd releases send no such value.
-        """
-        assert self._node.encrypted_envelope is not None, "else nobody is probed"
-        return nodeid == self._node.nodeid or bool(self._node.encrypted_envelope.supports(nodeid, PROBE_PROOFS))
 
     def _new_sponsor(self, tickets: Tickets, fingerprint: bytes) -> Sponsor:
         return Sponsor(

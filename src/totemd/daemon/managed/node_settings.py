@@ -44,7 +44,6 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.majorities import VotingRights, next_votes, voting_rights, with_votes
 from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.link_trials import IDENT_SIZE
-from totemd.totem.capabilities import NODE_MOVES
 
 CONFIRM_TIMEOUT_S: Final = ROLLBACK_AFTER_DEFAULT_S + 10.0
 """How long a request waits for a configuration version to be either confirmed or rolled back."""
@@ -87,7 +86,6 @@ class NodeEditor:
 
         Raises OperatorError or ServiceError.
         """
-        self._check_releases()
         nodeid = find_changeable(self._node.configuration, wanted.node).nodeid
         votes = self._entry(nodeid).quorum_votes
         if wanted.votes is not None and wanted.votes != votes:
@@ -142,16 +140,6 @@ class NodeEditor:
         if node is None:
             raise OperatorError(f"node {nodeid} is no longer in the nodelist: another change removed it")
         return node
-
-    def _check_releases(self) -> None:
-        """Raise OperatorError if any member's totemd is too old to support `totemctl node set`."""
-        envelope = self._node.encrypted_envelope
-        older = [] if envelope is None else envelope.members_lacking(NODE_MOVES)
-        if older:
-            raise OperatorError(
-                f"nothing was changed because an older release of totemd runs on {', '.join(map(self._name_of, older))}"
-                "; upgrade all nodes first (see totemctl cluster nodes --versions)"
-            )
 
     async def _commit(self, compose: Compose, who: str, what: str) -> None:
         self._check_accepted(await self._proposer.propose("edit", compose, who=who, what=what))
@@ -313,7 +301,6 @@ class NodeEditor:
                 raise AlreadyCompleted("nothing to do: another node has already updated the addresses in corosync.conf")
             return with_addresses(base.text, pending)
 
-        self._check_releases()
         what = ", ".join(f"{self._name_of(each.nodeid)} has ring{each.link}_addr {each.new}" for each in pending)
         with suppress(AlreadyCompleted):
             await self._commit(compose, f"node {self._node.nodeid}", what)

@@ -25,13 +25,10 @@ def full_votes(configuration: Configuration, node: NodeEntry) -> int:
     return max(node.quorum_votes, joining_votes(configuration, node) or 0)
 
 
-def plan_replacement(
-    configuration: Configuration, node: NodeEntry, running: Collection[NodeId], outdated: Collection[NodeId]
-) -> ReplacedHost:
+def plan_replacement(configuration: Configuration, node: NodeEntry, running: Collection[NodeId]) -> ReplacedHost:
     """Check that a new host may take the place of the dead `node`, and return the dead host's identity.
 
-    Raise OperatorError if the check fails. `running` are the nodes that are known to be alive. `outdated` are the
-    members whose totemd release is too old to replace nodes.
+    Raise OperatorError if the check fails. `running` are the nodes that are known to be alive.
     """
     name = node.name or f"node {node.nodeid}"
     if node.nodeid == configuration.local.nodeid:
@@ -51,10 +48,6 @@ def plan_replacement(
         raise OperatorError(
             f"cannot replace {name}: {cause}, so nothing would stop the old host from rejoining. Remove the node "
             f"(totemctl node remove {node.nodeid}) and invite a new node"
-        )
-    if names := [each.name or f"node {each.nodeid}" for each in configuration.nodes if each.nodeid in outdated]:
-        raise OperatorError(
-            f"cannot replace {name}: totemd on {', '.join(names)} is too old for this; upgrade and restart it first"
         )
     return ReplacedHost(node.nodeid, bytes.fromhex(node.uuid))
 

@@ -14,7 +14,6 @@ from totemd.config.model import Configuration, RemovedNode
 from totemd.seal.messages import Credentials, Run
 from totemd.seal.notice import Notice
 from totemd.seal.verdict import ADMITTED, Reason, Verdict, refused
-from totemd.totem.older_nodes import KNOWS_LINKS, MOVES_NODES, PROVES_ANSWERS, REPLACES_NODES
 
 UNKNOWN_DIGEST: Final = bytes(16)
 NO_UUID: Final = bytes(16)
@@ -30,10 +29,9 @@ ASKS_FOR_ADDRESS: Final = 32
 A starting daemon does this when no local interface has its configured address.
 """
 
-ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS | MOVES_NODES | REPLACES_NODES
-"""Bit mask of the protocol features, both required and optional, that this node announces in the encryption
-handshake.
-"""
+# Release 0.6 reads this; it goes with the next release.
+_IMPLIED: Final = 1 | 2 | 16 | 64
+"""Feature bits for what every totemd supports: probe proofs, several links, node moves and node replacement."""
 
 
 class Admission:
@@ -62,7 +60,7 @@ class Admission:
             name=local.name or "",
             config_version=configuration.config_version,
             config_digest=self.digest,
-            features=ANNOUNCED,
+            features=FEATURES | _IMPLIED,
             run=self.run(),
         )
 

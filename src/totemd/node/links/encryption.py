@@ -29,7 +29,6 @@ from totemd.seal.messages import Credentials
 from totemd.seal.seal import Seal
 from totemd.seal.verdict import Verdict
 from totemd.services.cfg import Cfg
-from totemd.totem import capabilities, older_nodes
 from totemd.totem.ring import Ring
 from totemd.wire.packets import PLAIN_TOKEN_HEAD
 
@@ -138,8 +137,6 @@ class EncryptedEnvelope(Envelope):
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
         self._ring = ring
-        for capability in older_nodes.HANDSHAKE:
-            ring.records.declare(capability)
         self.networks.spread_pings(ring.core.budget.first_s(1.0))
         self.seal.on_resealed = self._renew_last_will
         self.seal.after_admission(self._announce_ring)
@@ -239,21 +236,6 @@ class EncryptedEnvelope(Envelope):
         sent = self.seal.send_control(nodeid, body)
         self._send(None)
         return sent
-
-    def supports(self, nodeid: NodeId, capability: str) -> bool | None:
-        """Return whether a node has `capability`, by its record or else its handshake; None if it has shown neither."""
-        if self._ring.records.has(nodeid, capabilities.RECORD):
-            return self._ring.records.has(nodeid, capability)
-        shown = self.seal.shown_by(nodeid)
-        return None if shown is None else capability in older_nodes.from_handshake(shown.features)
-
-    def members_lacking(self, capability: str) -> list[NodeId]:
-        """Return the members of the ring that are known to lack `capability`."""
-        return [nodeid for nodeid in self._context.members if self.supports(nodeid, capability) is False]
-
-    def members_without(self, feature: int) -> list[NodeId]:
-        """Like `members_lacking`, for a bit of the handshake. Only kept because it is a released method."""
-        return sorted({nodeid for name in older_nodes.from_handshake(feature) for nodeid in self.members_lacking(name)})
 
     def monitored_links(self) -> MonitoredLinks | None:
         return self.networks if self.networks.several else None

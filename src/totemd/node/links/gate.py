@@ -202,7 +202,6 @@ class Gate:
             failed,
             join.features,
             join.nodelist,
-            b"",
             True,
             join.flags,
         )

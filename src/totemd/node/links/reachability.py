@@ -142,14 +142,13 @@ class LinkQuality:
         """The size of this ring's messages up to the last beat."""
         self._bytes_per_s = 0.0
         """The ring's recent traffic. It fades, because a starved member lets it pass only in spurts."""
-        self._ring.records.declare(capabilities.BEATS)
 
     def ring_formed(self, change: RingMembership) -> None:
         """Start measuring packet loss and latency in a new ring.
 
-        Measuring is turned off if this node is alone, or if any member does not support the probes.
+        Measuring is turned off if this node is alone, or if any member runs corosync.
         """
-        if len(change.members) > 1 and self._ring.records.all_have(capabilities.BEATS):
+        if len(change.members) > 1 and self._ring.records.all_have(capabilities.TOTEMD):
             self._begin(change.members, change.joined)
         else:
             self._members = ()

@@ -301,7 +301,7 @@ class Nodelists:
         for member in members:
             if records.has(member, capabilities.NODELISTS):
                 self._unsupported.discard(member)
-            elif member != self._context.nodeid and records.lacks(member, capabilities.NODELISTS):
+            elif member != self._context.nodeid:
                 self._note_unsupported(member)
         self._ring_nodes = _stated_nodes(self.in_force.nodes)
         if self._quorate():

@@ -14,7 +14,6 @@ from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.paths.reception import Reception
 from totemd.node.reporting.path_report import multicast_warning
-from totemd.totem import capabilities, older_nodes
 from totemd.totem.budget import INQUIRIES, JITTER
 from totemd.totem.core import Core
 from totemd.totem.detector.timing import INTERVAL_MAX_S
@@ -50,8 +49,6 @@ def _is_leave(packet: bytes) -> bool:
 class _Peer:
     def __init__(self) -> None:
         self.reception = Reception()
-        self.supports: bool | None = None
-        """Whether the node sends and requests copies, according to its last record or join; None before either."""
         # This node's requests
         self.ask_at = inf
         self.wait_s = 0.0
@@ -107,7 +104,8 @@ class UnicastFallback:
 
     def is_supported_by(self, nodes: Collection[NodeId]) -> bool:
         """Return whether all of `nodes` can do without multicast."""
-        return all(nodeid == self._context.nodeid or self._peer(nodeid).supports for nodeid in nodes)
+        others = [nodeid for nodeid in nodes if nodeid != self._context.nodeid]
+        return all(self._enabled and self._core.records.seems_to_run_totemd(nodeid) for nodeid in others)
 
     def needs_copies_from(self, nodeid: NodeId) -> bool:
         """Return whether this node depends on copies of that node's broadcasts."""
@@ -173,8 +171,6 @@ class UnicastFallback:
             return request is None
         if mark == UNICAST_ONLY or _is_leave(packet):
             return True
-        if kind == PacketType.JOIN:
-            peer.supports = capabilities.COPIES in older_nodes.from_flags(packet[_FLAGS])
         reception = peer.reception
         before = reception.wanted
         if mark == COPY:
@@ -225,9 +221,6 @@ class UnicastFallback:
     def ring_formed(self) -> None:
         """Look for the absent nodes, which may be in another ring whose multicasts do not arrive."""
         context = self._context
-        for nodeid, member in self._core.records.members.items() if self._enabled else ():
-            # The joins of an unknown member may have been lost because its multicasts are.
-            self._peer(nodeid).supports = capabilities.COPIES in member.capabilities if member.is_known else None
         for node in context.configuration.nodes if self._enabled else ():
             peer = self._peer(node.nodeid)
             if not context.in_ring(node.nodeid):
@@ -264,7 +257,7 @@ class UnicastFallback:
         context, peer = self._context, self._peers[nodeid]
         peer.wait_s = min(2 * max(peer.wait_s, self._step_s), self._renew_s)
         peer.ask_at = context.now + self._spread(peer.wait_s)
-        if peer.supports is False and context.in_ring(nodeid):
+        if self._core.records.runs_totemd.get(nodeid) is False and context.in_ring(nodeid):
             peer.ask_at = inf
         elif not (self._core.membership.silent or self._core.membership.has_left):
             request = CopyRequest(wanted, reciprocal=peer.wanted_until > context.now)
@@ -280,14 +273,8 @@ class UnicastFallback:
                 self._ask(nodeid, peer.reception.wanted)
         served = {nodeid: peer for nodeid, peer in peers.items() if peer.wanted_until > now}
         self._report({nodeid for nodeid, peer in served.items() if peer.wanted is Wanted.BROKEN})
-        # Older versions cannot ask, but accept copies. corosync announces no features, and gets none.
-        older = [
-            nodeid
-            for nodeid in (context.members if self._broken else ())
-            if nodeid in peers and peers[nodeid].supports is False and core.records.has(nodeid, capabilities.TOTEMD)
-        ]
         self._samples_to = [nodeid for nodeid, peer in served.items() if peer.wanted is Wanted.CONTROL]
-        self._everything_to = [nodeid for nodeid, peer in served.items() if peer.wanted >= Wanted.EVERYTHING] + older
+        self._everything_to = [nodeid for nodeid, peer in served.items() if peer.wanted >= Wanted.EVERYTHING]
         core.copies_messages = bool(self._everything_to)
         self.on_copying(self._everything_to)
         due = [*(peer.ask_at for peer in peers.values()), *(peer.wanted_until for peer in served.values())]

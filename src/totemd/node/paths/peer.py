@@ -8,7 +8,6 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.node.paths.rounds import VERDICT_ROUNDS, Rounds
 from totemd.node.paths.sightings import EXPIRES_S, Anomaly, Sightings
-from totemd.totem import capabilities, older_nodes
 from totemd.totem.causes import Departure
 from totemd.wire.echo import Echo
 
@@ -79,9 +78,9 @@ class Peer:
             self.rounds.clear()
             self._heard_at, self._stall_ms, self.side_port = -inf, 0, 0
 
-    def sent_join(self, flags: int) -> None:
-        """Handle the `flags` of a join message from this peer, which say whether it supports diagnostic pings."""
-        self.answers_echoes = capabilities.ECHO in older_nodes.from_flags(flags)
+    def sent_join(self, *, is_from_totemd: bool) -> None:
+        """Note a join message from this peer. corosync does not answer diagnostic pings."""
+        self.answers_echoes = is_from_totemd
 
     @property
     def needs_greeting(self) -> bool:

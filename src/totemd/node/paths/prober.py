@@ -83,12 +83,11 @@ class PathProber:
         self.fallback = UnicastFallback(context, core)
 
     def enable(self, side_port: int = 0) -> None:
-        """Turn on diagnostic pings, and advertise support for them in join messages. Call this before the node starts.
+        """Turn on diagnostic pings. Call this before the node starts.
 
         `side_port` is a second local UDP port, on which pings can arrive even if the ring's port is blocked.
         """
         self._enabled, self._side_port = True, side_port
-        self._core.answers_echoes = True
 
     def peer(self, nodeid: NodeId) -> Peer:
         """Return the record of network test results for a node in the nodelist, creating it if needed."""
@@ -135,7 +134,7 @@ class PathProber:
             self.peer(nodeid).left(departure, now)
         if change.kind is MembershipKind.REGULAR:
             for nodeid in change.joined:
-                self.peer(nodeid).joined(now, answers_echoes=self._core.records.has(nodeid, capabilities.ECHO))
+                self.peer(nodeid).joined(now, answers_echoes=self._core.records.has(nodeid, capabilities.TOTEMD))
             self._peers = {peer.nodeid: peer for peer in self._listed()}
             self.fallback.ring_formed()
             self.unicast.use_members(

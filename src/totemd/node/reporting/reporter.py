@@ -85,7 +85,6 @@ class Reporter:
         self._boot = boot
         self.history = History(host, lambda: context.now + context.clock_ahead_s(), self._supports_history)
         self._repetitions = EventRateLimiter(host)
-        self._ring.records.declare(capabilities.HISTORY)
         # Changes accumulated since the last synchronized ring.
         self._cause: Cause | None = None
         self._left: dict[NodeId, Departure] = {}
@@ -118,7 +117,7 @@ class Reporter:
         self.history.watch(self)
 
     def _supports_history(self, nodeid: NodeId) -> bool:
-        return self._ring.records.has(nodeid, capabilities.HISTORY)
+        return self._ring.records.has(nodeid, capabilities.TOTEMD)
 
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]

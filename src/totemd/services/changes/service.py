@@ -349,10 +349,6 @@ class ReplicatedConfiguration:
 
     # --- the ring
 
-    def configuration_changed(self, change: RingMembership) -> None:
-        """Alias of `membership_changed`, kept for compatibility with the first release."""
-        self.membership_changed(change)
-
     def membership_changed(self, change: RingMembership) -> None:
         """Serve only the dry runs. The rest handles a new membership when synchronization starts."""
         if self._own_questions is not None:

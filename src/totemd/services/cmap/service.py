@@ -45,7 +45,7 @@ class Cmap:
     name: ClassVar[str] = "cmap"
     message_kinds: ClassVar[int] = 1
 
-    def __init__(self, host: Host, addresses_of: Callable[[NodeId], Sequence[str] | str | None]) -> None:
+    def __init__(self, host: Host, addresses_of: Callable[[NodeId], Sequence[str]]) -> None:
         self._host = host
         self._addresses_of = addresses_of
         self._store = Store()
@@ -285,10 +285,6 @@ class Cmap:
             self._versions[sender] = version
         self.publish(f"runtime.members.{sender}.config_version", CmapEntry(CmapType.U64, version))
 
-    def configuration_changed(self, change: RingMembership) -> None:
-        """Alias of `membership_changed`, kept for compatibility with the first release."""
-        self.membership_changed(change)
-
     def membership_changed(self, change: RingMembership) -> None:
         """Update each node's status and join count under runtime.members."""
         for nodeid in change.left:
@@ -301,9 +297,7 @@ class Cmap:
 
     def publish_addresses(self, nodeid: NodeId) -> None:
         """Write a member's current IP addresses to runtime.members.NODEID.ip."""
-        found = self._addresses_of(nodeid)
-        # The first release took a function that returns one address or None.
-        addresses = (found,) if isinstance(found, str) else found or ()
+        addresses = self._addresses_of(nodeid)
         # As in corosync, addresses are numbered by position, not by link number, and each is followed by a space.
         text = "".join(f"r({count}) ip({address}) " for count, address in enumerate(addresses))
         if text:

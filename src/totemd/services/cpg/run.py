@@ -16,15 +16,13 @@ from totemd.wire.cpg import MCAST_OVERHEAD, is_mcast, read_mcast_head
 class McastHead:
     """The decoded header of a cpg client's multicast message."""
 
-    __slots__ = ("encoded", "group", "mapped", "pid", "size")
+    __slots__ = ("group", "pid", "size")
 
     def __init__(self, group: bytes, pid: int, size: int) -> None:
         self.group = group
         self.pid = pid
         self.size = size
         """The payload size in bytes."""
-        self.encoded = self.mapped = b""
-        """Unused; kept for compatibility with earlier releases."""
 
 
 def read_head(message: bytes) -> McastHead | None:

@@ -543,10 +543,6 @@ class Cpg:
 
     # synchronization
 
-    def configuration_changed(self, change: RingMembership) -> None:
-        """Alias of `membership_changed`, kept for compatibility with the first release."""
-        self.membership_changed(change)
-
     def membership_changed(self, change: RingMembership) -> None:
         """Do nothing: group memberships change when synchronization completes."""
 

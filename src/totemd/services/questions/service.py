@@ -14,7 +14,7 @@ from totemd.services.base import Host
 from totemd.services.questions.messages import TEXT_MAX, Ask, Ident, Reply, decode, encode
 from totemd.services.questions.topics import ANSWERS_BYTES_MAX, DATA_BYTES_MAX, TOPICS, Answer, Caller, Failure
 from totemd.totem.api import RingMembership
-from totemd.totem.capabilities import QUESTIONS
+from totemd.totem.capabilities import TOTEMD
 from totemd.totem.records import MemberRecords
 
 OPEN_MAX: Final = 64
@@ -86,7 +86,6 @@ class Questions:
         self._open: dict[tuple[NodeId, Ident], Question] = {}
         self._unsent: list[_Unsent] = []
         """The messages that wait for room in the send queue."""
-        records.declare(QUESTIONS)
 
     @property
     def others(self) -> list[NodeId]:
@@ -95,7 +94,7 @@ class Questions:
 
     def can_answer(self, nodeid: NodeId) -> bool:
         """Return whether a member has this service. corosync does not."""
-        return self._records.has(nodeid, QUESTIONS)
+        return self._records.has(nodeid, TOTEMD)
 
     # Asking
 

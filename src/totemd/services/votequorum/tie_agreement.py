@@ -89,7 +89,7 @@ class TieAgreement:
             if ties != electorate.ties:
                 self._owner.adopt_ties(ties)
         elif not electorate.shares_ties:
-            # corosync and earlier releases change the tie breaker at once.
+            # corosync changes the tie breaker at once.
             self._epoch, self._proposal = epoch, None
             self._keep(Ties(rule, (), True))
         elif self._proposal is None:

@@ -8,7 +8,7 @@ from math import inf
 from typing import Final
 
 PAIR_PADDING: Final = 1
-"""The padding of a small probe that a full-size one follows at once. Older versions send them an interval apart."""
+"""The padding of a small probe that a full-size one follows at once."""
 SLOW_KBIT: Final = 2000
 """Only slower links are measured. For faster ones, the time between the probes is mostly scheduling."""
 PAIRS: Final = 3

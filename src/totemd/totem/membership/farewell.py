@@ -8,7 +8,6 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.totem.capabilities import TOTEMD
 from totemd.totem.core import Core
 from totemd.totem.membership.commit import RING_SEQ_STEP
 from totemd.totem.membership.last_will import counts, encode_leave, renew_will
@@ -34,7 +33,7 @@ class Farewell:
         self._acknowledged: set[NodeId] = set()
         self._waiting: set[NodeId] = set()
         """The peers that may know of the leave only from others, and wait for their grants to this node to expire."""
-        all_run_totemd = all(core.records.seems_to_have(nodeid, TOTEMD) for nodeid in others)
+        all_run_totemd = all(core.records.seems_to_run_totemd(nodeid) for nodeid in others)
         if core.parameters.silence_s and all_run_totemd:
             # The join in which a peer says that it waits may be lost, or come after this node has exited.
             self._waiting.update(others)

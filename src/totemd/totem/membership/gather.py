@@ -6,7 +6,6 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.totem import older_nodes
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence, grants, heartbeats, rings
@@ -15,7 +14,9 @@ from totemd.totem.membership.last_will import counts, renew_will
 from totemd.totem.membership.state import State
 from totemd.totem.ordering import old_ring
 from totemd.wire.packets import (
+    FEATURE_TOTEMD,
     JOIN_FRESH,
+    JOIN_IMPLIED,
     JOIN_LEASE,
     JOIN_QUORATE,
     JOIN_UNILATERAL,
@@ -97,7 +98,6 @@ def send_join(core: Core) -> None:
     core.stats.memb_join_tx += 1
     renew_will(core)
     membership.waiting = grants.waits_until(core, candidates(core)) > core.now
-    features, flags = older_nodes.join_bits(core.records.own)
     proc, failed = tuple(membership.proc), tuple(membership.failed)
     join = Join(
         core.me,
@@ -105,11 +105,10 @@ def send_join(core: Core) -> None:
         membership.join_ring_seq,
         proc,
         failed,
-        features,
+        FEATURE_TOTEMD,
         membership.nodelist,
-        b"",
         False,
-        flags | _flags(core),
+        JOIN_IMPLIED | _flags(core),
     )
     core.broadcast(encode_join(join), to_self=True)
 
@@ -232,7 +231,7 @@ def handle_join(core: Core, join: Join) -> None:
     core.stats.memb_join_rx += 1
     if join.is_will and not counts(core, join):
         return
-    core.records.note_join(join, is_forming=membership.state is not State.OPERATIONAL)
+    core.records.note_join(join)
     if not membership.is_credible(join.ring_seq) or _is_late_join(core, join):
         return
     membership.token_ring_seq = max(membership.token_ring_seq, join.ring_seq)
@@ -260,9 +259,6 @@ def handle_join(core: Core, join: Join) -> None:
         _note_leave(core, join)
         if changed and membership.state is State.GATHER:
             _raise_join_ring_seq(core)
-    if membership.state is State.OPERATIONAL:
-        # The join that ends a ring may be the only one that this node gets from its sender.
-        core.records.note_join(join, is_forming=True)
     if changed or membership.state is not State.GATHER:
         enter_gather(core, _cause(core, join))
     # A sender whose view now equals ours has agreed, even if its own join is what made the views equal.

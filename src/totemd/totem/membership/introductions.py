@@ -1,22 +1,20 @@
 """The exchange of member records while a ring forms (protocol/, chapter "Member records").
 
 Each member sends its record in recovery messages. No node installs a ring before it has all of them, so all derive the
-same records. The inner packets carry the id of the new ring, which is nobody's old ring: corosync and older releases
-pass them on and then discard them, like the messages of another partition.
+same records. The inner packets carry the id of the new ring, which is nobody's old ring: corosync passes them on
+and then discards them, like the messages of another partition.
 """
 
 from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
-from totemd.totem import older_nodes
-from totemd.totem.capabilities import CAPABILITIES, TOTEMD
+from totemd.totem.capabilities import CAPABILITIES
 from totemd.totem.core import Core
 from totemd.totem.records import MemberRecord
 from totemd.wire.member_records import (
     GUARANTEE_RECORD,
     Introduction,
-    Sighting,
     decode_introduction,
     encode_introduction,
 )
@@ -25,18 +23,11 @@ from totemd.wire.packets import ENCAPSULATED, ORDINARY, Mcast, encode_mcast, unw
 PART_BYTES_MAX: Final = 384
 """A part fits the smallest IPv4 MTU. A path that drops large packets must not keep the whole ring from forming."""
 
-# How recent a sighting is. The most recent one counts.
-_NEVER: Final = 0
-_EARLIER: Final = 1
-_SAME_OLD_RING: Final = 2
-_THIS_GATHER: Final = 3
-
 
 def introduce(core: Core) -> list[bytes]:
     """Fix this node's record for the ring being formed. Return the packets to send as recovery messages."""
     membership, records = core.membership, core.records
-    sightings = tuple([_sighting(core, nodeid) for nodeid in membership.new_memb])
-    data = encode_introduction(Introduction(records.revision, records.own_entries(), sightings))
+    data = encode_introduction(Introduction(records.revision, records.own_entries()), len(membership.new_memb))
     membership.recovery.introduction = data
     if len(membership.new_memb) == 1:
         return []
@@ -45,30 +36,20 @@ def introduce(core: Core) -> list[bytes]:
     return [encode_mcast(core.me, ORDINARY, 0, 0, membership.ring, GUARANTEE_RECORD, part) for part in parts]
 
 
-def _sighting(core: Core, nodeid: NodeId) -> Sighting:
-    names = core.records.last_known.get(nodeid)
-    if names is None:
-        return _NEVER, 0, 0
-    features, flags = older_nodes.sighting_bits(names)
-    if nodeid in core.records.heard:
-        return _THIS_GATHER, features, flags
-    return _SAME_OLD_RING if nodeid in core.membership.trans else _EARLIER, features, flags
-
-
 def agreed_records(core: Core) -> dict[NodeId, MemberRecord]:
     """Return the records of all members, at the end of RECOVERY. They depend only on what all members have received."""
     members = core.membership.new_memb
     introductions: dict[NodeId, Introduction] = {}
     for nodeid, data in _received(core).items():
         try:
-            introductions[nodeid] = decode_introduction(data, len(members))
+            introductions[nodeid] = decode_introduction(data)
         except BadPacket as error:
             core.log("warning", f"ignoring the member record of node {nodeid}: {error}")
     records = {}
-    for index, nodeid in enumerate(members):
+    for nodeid in members:
         own = introductions.get(nodeid)
         if own is None:
-            records[nodeid] = _stand_in(core, [each.sightings[index] for each in introductions.values()])
+            records[nodeid] = MemberRecord(frozenset(), {})
         else:
             names = own.entries.pop(CAPABILITIES, b"").decode("latin-1").split()
             records[nodeid] = MemberRecord(frozenset(names), own.entries, own.revision)
@@ -85,12 +66,3 @@ def _received(core: Core) -> dict[NodeId, bytes]:
         if isinstance(inner, Mcast) and inner.guarantee == GUARANTEE_RECORD and inner.ring == membership.ring:
             parts.setdefault(message.sender, []).append(inner.payload)
     return {nodeid: b"".join(parts[nodeid]) for nodeid in membership.new_memb if nodeid in parts}
-
-
-def _stand_in(core: Core, sightings: list[Sighting]) -> MemberRecord:
-    """Return the record of a member that has sent none, from what the others have seen of its joins."""
-    recency = max([each[0] for each in sightings], default=_NEVER)
-    seen = [older_nodes.from_sighting(each[1], each[2]) for each in sightings if each[0] == recency]
-    names: frozenset[str] = seen[0].intersection(*seen) if seen else frozenset()
-    # Only totemd fills in a failure timeout in the commit token.
-    return MemberRecord(names | {TOTEMD} if core.membership.recovery.timeouts else names, {}, 0, recency > _NEVER)

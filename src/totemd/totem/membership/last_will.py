@@ -8,7 +8,6 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.totem.capabilities import TOTEMD
 from totemd.totem.core import Core
 from totemd.totem.effects import LastWill
 from totemd.totem.membership.state import State
@@ -58,7 +57,7 @@ def totemd_peers(core: Core) -> tuple[NodeId, ...]:
     """Return the other candidates that run totemd, to which a duplicate leave does no harm."""
     membership = core.membership
     others = [nodeid for nodeid in membership.proc if nodeid != core.me and nodeid not in membership.failed]
-    return tuple(sorted([nodeid for nodeid in others if core.records.seems_to_have(nodeid, TOTEMD)]))
+    return tuple(sorted([nodeid for nodeid in others if core.records.seems_to_run_totemd(nodeid)]))
 
 
 def counts(core: Core, will: Join) -> bool:

@@ -12,7 +12,7 @@ from totemd.totem.core import Core
 from totemd.totem.detector import admission, grants
 from totemd.totem.membership import gather
 from totemd.totem.membership.state import State
-from totemd.wire.hearing import ROLL, decode_heard, encode_heard
+from totemd.wire.hearing import decode_heard, encode_heard
 from totemd.wire.packets import MergeDetect, encode_merge_detect
 
 MERGE_DETECT_INTERVAL_S: Final = 2.0
@@ -44,7 +44,7 @@ def answer_roll_call(core: Core) -> None:
     """Multicast this node's periodic reachability report: the list of members that it hears."""
     heard = core.detector.roll_call.speak(core.now)
     if core.membership.state is State.OPERATIONAL:
-        core.broadcast(merge_detect(core, b"" if heard is None else encode_heard(ROLL, heard)), to_self=False)
+        core.broadcast(merge_detect(core, b"" if heard is None else encode_heard(heard)), to_self=False)
 
 
 def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
@@ -58,12 +58,13 @@ def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
         handle_other_ring(core, sender, packet.ring, "merge detect", installed=True)
         return
     roll_call.note(sender, core.now)
+    if not packet.heard:
+        return
     try:
-        flags, nodes = decode_heard(packet.heard) if packet.heard else (0, ())
+        nodes = decode_heard(packet.heard)
     except BadPacket:
         return
-    if flags & ROLL:
-        roll_call.told(sender, nodes)
+    roll_call.told(sender, nodes)
 
 
 def handle_other_ring(core: Core, sender: NodeId, ring: RingId, what: str, *, installed: bool) -> None:

@@ -73,7 +73,7 @@ class Commands:
         def lower(life: Incarnation) -> str | None:
             configuration = life.node.configuration
             dead = find_listed(configuration, str(nodeid))
-            plan_replacement(configuration, dead, (), ())
+            plan_replacement(configuration, dead, ())
             votes = dead.quorum_votes - 1
             return withhold_votes(_text(life), nodeid, votes, full_votes(configuration, dead)) if votes > 0 else None
 
@@ -83,7 +83,7 @@ class Commands:
             if dead.uuid == identity.uuid.hex():
                 return None
             members = life.node.context.members
-            plan_replacement(configuration, dead, members, ())
+            plan_replacement(configuration, dead, members)
             if loss_obstacle(configuration, members, stores_of(life), nodeid, is_forced=_is_forced(life)):
                 raise NotYet
             entry = ListedNode(
