@@ -425,9 +425,6 @@ def _changes() -> Iterator[Vector]:
         ("commit", "the second attempt", {"number": 2}),
         ("withdraw", "late", {"number": 1, "reason": b"not prepared within 10 s: node 3"}),
         ("confirm", "version 7", {"version": 7, "ident": ident}),
-        ("check", "a text", {"ident": other, "data": b"totem {\n}\n"}),
-        ("checked", "good", {"ident": other, "reason": b""}),
-        ("checked", "bad", {"ident": other, "reason": b"totem.version is missing"}),
         ("revert", "version 7", {"version": 7, "ident": ident}),
     ]
     for name, what, fields in specimens:

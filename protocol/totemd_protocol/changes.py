@@ -49,25 +49,19 @@ REJECTED = _message(4, "number" / Int32ul, *_reason())
 COMMIT = _message(5, "number" / Int32ul)
 WITHDRAW = _message(6, "number" / Int32ul, *_reason())
 CONFIRM = _message(7, "version" / Int64ul, "ident" / Bytes(16))
-CHECK = _message(8, "ident" / Bytes(16), *_data())
-CHECKED = _message(9, "ident" / Bytes(16), *_reason())
 REVERT = _message(10, "version" / Int64ul, "ident" / Bytes(16))
 
 MESSAGES: dict[tuple[int, int], tuple[str, Construct]] = {
     (CHANGES, function): (f"changes_{name}", definition)
-    for function, (name, definition) in enumerate(
-        [
-            ("state", STATE),
-            ("record", RECORD),
-            ("propose", PROPOSE),
-            ("prepared", PREPARED),
-            ("rejected", REJECTED),
-            ("commit", COMMIT),
-            ("withdraw", WITHDRAW),
-            ("confirm", CONFIRM),
-            ("check", CHECK),
-            ("checked", CHECKED),
-            ("revert", REVERT),
-        ]
-    )
+    for function, name, definition in [
+        (0, "state", STATE),
+        (1, "record", RECORD),
+        (2, "propose", PROPOSE),
+        (3, "prepared", PREPARED),
+        (4, "rejected", REJECTED),
+        (5, "commit", COMMIT),
+        (6, "withdraw", WITHDRAW),
+        (7, "confirm", CONFIRM),
+        (10, "revert", REVERT),
+    ]
 }

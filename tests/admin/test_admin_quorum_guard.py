@@ -22,10 +22,6 @@ def test_without_a_verdict_a_removal_is_refused_and_a_forced_stop_is_not(error):
     assert [each.kwargs["timeout_s"] for each in session.daemon.call.mock_calls] == [AGREE_S, FORCED_S]
 
 
-def test_a_removal_works_with_a_daemon_of_an_older_release():
-    spare_quorum_in_removal(failing(Refused("bad_request", "unknown request")), 2, 60)
-
-
 def test_a_removal_waits_for_another_without_counting_against_it():
     busy = Mock(loses_quorum=True, stopping=(3,), only_removals=True)
     alone = Mock(loses_quorum=True, stopping=(), paused=())

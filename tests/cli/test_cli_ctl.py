@@ -232,9 +232,6 @@ def test_reload_of_this_node_only(ctl_run: Run, daemon: FakeDaemon, capsys: pyte
     assert ctl_run("reload") == 0
     assert ctl_run("reload", "--local") == 0
     assert [arguments for do, arguments in daemon.seen if do == "reload"] == [{"local": False}, {"local": True}]
-    daemon.on("reload", FakeRefusal("bad_request", "reload: unknown argument"))
-    assert ctl_run("reload", "--local") == 1
-    assert "restart the daemon" in capsys.readouterr().err
 
 
 def test_reload_names_what_is_not_in_effect(

@@ -144,7 +144,7 @@ def test_a_malformed_answer_is_a_protocol_error(key):
 def test_the_member_that_prevents_a_lease_is_named(run, daemon):
     timeout = {"seconds": 1, "source": "managed", "ring_seconds": None, "failover_seconds": 8, "without_lease": [2]}
     daemon.on("status", {**STATUS, "failure_timeout": timeout})
-    text = "runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"
+    text = "runs corosync, or has heartbeats turned off (totem.silence: 0)"
     assert f"n2 {text}" in run("status")[2]
     assert f"n2 {text}" in run("cluster status")[1]
     (finding,) = check_timeouts(CONFIGURATION, decode_status({**STATUS, "failure_timeout": timeout}))
@@ -257,7 +257,6 @@ def test_readmit_ends_the_wait(run, daemon):
     ("line", "code", "status", "text"),
     [
         ("n4", "not_exist", 1, "n4 is not quarantined"),
-        ("n4", "bad_request", 1, "older totemd"),
         ("n4", "access", 1, "(access)"),
         ("n2", "", 1, "it is a member of this node's ring"),
         ("n9", "", 1, "is not a node of this cluster"),

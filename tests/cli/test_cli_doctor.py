@@ -719,7 +719,7 @@ def test_latency_and_loss_of_each_link(tmp_path: Path, capsys: pytest.CaptureFix
 
 
 def test_daemons_that_report_fewer_link_statistics(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Covers older daemons, and daemons with a single, unmonitored network."""
+    """Covers daemons with a single, unmonitored network."""
     lines, found = shown_of_links({2: [way(0, 2, latency_ms=0.26)]}, tmp_path, capsys)
     assert lines == ["ok       link            link 0 to n2 is up: 0.3 ms"]
     lines, found = shown_of_links({}, tmp_path, capsys)

@@ -8,7 +8,6 @@ import pytest
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.cli import ctl
 from totemd.cli.monitoring import watch
-from totemd.presentation.events import reason_text
 from totemd.presentation.terminal.colours import Colour, Painter
 
 pytestmark = pytest.mark.realtime
@@ -56,7 +55,7 @@ def test_text_output(run, capsys):
     once = [
         "members   ring 1.d: n1, n2; reason: node 3 left",
         "quorum    quorate: 3 of 3 votes, 2 needed",
-        "members   ring 1.d: n1; left: n2; reason: crashed: node 2, 3",
+        "members   ring 1.d: n1; left: n2; reason: crashed: 2, 3",
         "quorum    LOST: 1 of 3 votes, 2 needed",
         "expected  4 votes are expected now",
         "ready     ring 1.d: all members are synchronized and can send messages",
@@ -72,18 +71,6 @@ def test_json_output(run, capsys):
     once = ["membership", "quorum", "membership", "quorum", "expected_votes", "synchronized", "daemon_lost"]
     assert [each["event"] for each in found] == [*once, "daemon_back", *once]
     assert found[7]["restarted"] is True
-
-
-@pytest.mark.parametrize(
-    ("reason", "text"),
-    [
-        ("node 2 joins; joined: 2", "node 2 joins"),
-        ("node 2 joins; joined: 2, 3", "node 2 joins; joined: node 2, 3"),
-        ("node 2 crashed (it); crashed: 2; no longer answers: 3", "node 2 crashed (it); no longer answers: node 3"),
-    ],
-)
-def test_no_node_is_mentioned_twice(reason, text):
-    assert reason_text(reason, {2: "two"}) == text
 
 
 class Terminal(io.StringIO):

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from fake_daemon import STATUS, FakeDaemon, FakeRefusal
+from fake_daemon import STATUS, FakeDaemon
 from totemd.admin import service_units
 from totemd.cli import ctl
 from totemd.client.errors import CannotConnect
@@ -56,7 +56,16 @@ def test_prints_reason_evidence_and_remedy(run, daemon, capsys):
         "status",
         {
             **STATUS,
-            "warnings": [{"kind": "link", "nodes": [2], "text": "node 2 is slow; hurry", "mentions": [[0, 6, 2]]}],
+            "warnings": [
+                {
+                    "kind": "link",
+                    "nodes": [2],
+                    "text": "node 2 is slow; hurry",
+                    "problem": "node 2 is slow",
+                    "remedy": "hurry",
+                    "mentions": [[0, 6, 2]],
+                }
+            ],
         },
     )
     assert run("why") == 0
@@ -82,15 +91,6 @@ Other findings:
     told = json.loads(capsys.readouterr().out)
     assert (told["cause"], told["nodes"], told["evidence"]) == ("silence", [4], [WENT])
     assert [other["remedy"] for other in told["others"]] == ["hurry"]
-
-
-def test_an_older_daemon_has_no_history(run, daemon, capsys):
-    def refuse(connection, ident, arguments):
-        raise FakeRefusal("unknown_request")
-
-    daemon.handlers["history"] = refuse
-    assert run("why") == 0
-    assert capsys.readouterr().out.startswith("n4 has not been seen since")
 
 
 def test_an_unresponsive_daemon_is_not_reported_as_crashed(run, monkeypatch, capsys):

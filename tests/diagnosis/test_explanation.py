@@ -236,9 +236,10 @@ def test_a_node_that_not_all_files_list(cluster):
     cluster.leave(3)
     cluster.run(5.0)
     status, nodes = cluster.seen(1)
-    warning = ClusterWarning("nodelist", (3,), "node 3 is not in the file of node 2; add it there; and reload")
+    problem = "node 3 is not in the file of node 2; add it there"
+    warning = ClusterWarning("nodelist", (3,), f"{problem}; and reload", problem, "and reload")
     (found,) = explain(replace(status, warnings=(warning,)), nodes, (), 0.0)
-    assert (found.cause, found.sentence) == ("file", "node 3 is not in the file of node 2; add it there")
+    assert (found.cause, found.sentence) == ("file", problem)
     assert found.remedy == "and reload"
 
 

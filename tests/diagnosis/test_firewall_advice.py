@@ -4,7 +4,7 @@ import pytest
 
 from totemd.diagnosis.doctor import firewalls
 from totemd.diagnosis.finding import found
-from totemd.diagnosis.older import unreachable_ports
+from totemd.diagnosis.health.service_checks import unreachable_ports
 from totemd.firewall.advice import Ports, firewalld_command
 
 RANGES = [Ports("udp", 5404, 5429), Ports("tcp", 5406, 5406)]

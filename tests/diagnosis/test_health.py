@@ -340,7 +340,7 @@ def test_a_reader_notices_an_idle_ring_without_a_token(tmp_path, timeout_s, outc
     [
         (str(PREVIOUS), True, ["versions.held_back"]),
         (str(PREVIOUS), False, ["versions.absent"]),
-        ("", False, ["versions.absent"]),
+        ("", False, []),
         ("0.3 or older", True, ["versions.skipped"]),
         ("0.4", False, ["versions.skipped"]),
     ],

@@ -10,10 +10,10 @@ import pytest
 
 from totemd.admin import catalogue
 from totemd.cli import ctl
-from totemd.client.records import ClusterWarning, HistoryEvent
+from totemd.client.records import ClusterWarning
+from totemd.diagnosis.absences import warning_facts
 from totemd.diagnosis.finding import Outcome, found
 from totemd.diagnosis.health.registry import CHECKS
-from totemd.diagnosis.older import failed_write, unwritable_database, warning_facts
 from totemd.diagnosis.rules import RULES
 from totemd.diagnosis.rules.ring import MEASURED
 from totemd.node.nodelist import report
@@ -143,14 +143,10 @@ def test_names_replace_nodes_but_not_the_words_of_users():
     ],
     ids=lambda warning: warning.kind,
 )
-def test_warnings_have_a_remedy_from_old_and_new_daemons(warning, parser):
+def test_warnings_have_a_remedy(warning, parser):
     current = ClusterWarning(warning.kind, warning.nodes, warning.text, warning.problem, warning.remedy)
     assert warning_facts(current) == {"problem": warning.problem, "advice": warning.remedy}
-    # These had no remedy.
-    older = ClusterWarning(warning.kind, warning.nodes, warning.problem if warning.kind == "options" else warning.text)
-    for facts in map(warning_facts, (current, older)):
-        assert facts["problem"] == warning.problem
-        check_remedy(found("warning", **facts).remedy, parser)
+    check_remedy(found("warning", **warning_facts(current)).remedy, parser)
 
 
 def test_no_rule_names_the_daemons_unit():
@@ -163,15 +159,3 @@ def test_advice_keeps_a_path_that_looks_like_a_command():
     assert fault.advice(None, "corosync").text == (
         "run `chattr -R -i '/systemctl stop totemd'`, then run `systemctl restart corosync` here"
     )
-
-
-def test_disk_errors_come_from_fields_or_from_the_words_of_older_daemons():
-    def written(**details):
-        return failed_write(HistoryEvent(1, 1, 0, "disk_failed", (1,), "cannot write /a/b: Permission denied", details))
-
-    assert written() == ("EACCES", "/a")
-    assert written(errno="EROFS", directory="/c") == ("EROFS", "/c")
-    assert written(errno="") == ("", "")
-    assert unwritable_database("/a/b: disk I/O error", "", "") == "/a"
-    assert unwritable_database("/a/b: disk I/O error", "", "/a") is None
-    assert unwritable_database("any words", "io_error", "/c") == "/c"

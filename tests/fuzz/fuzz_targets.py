@@ -162,7 +162,7 @@ def changes_messages(data: bytes) -> None:
             message = changes.decode_changes(function, data)
             if isinstance(message, changes.Propose | changes.Record):
                 change_records(message.data)
-            if isinstance(message, changes.Rejected | changes.Withdraw | changes.Checked):
+            if isinstance(message, changes.Rejected | changes.Withdraw):
                 # Invalid UTF-8 becomes replacement characters, which may need more bytes.
                 assert len(message.reason) <= changes.REASON_MAX
             else:

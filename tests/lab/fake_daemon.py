@@ -133,6 +133,8 @@ class FakeDaemon:
         self.handlers: dict[str, Handler] = {
             "status": lambda connection, ident, arguments: STATUS,
             "nodes": lambda connection, ident, arguments: NODES,
+            "history": lambda connection, ident, arguments: {"events": []},
+            "hosts": lambda connection, ident, arguments: {"hosts": []},
         }
         self.version = "0.1.0"
         self.features: list[str] = []

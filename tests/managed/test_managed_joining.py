@@ -15,7 +15,7 @@ from totemd.managed.editing.nodelist import add_node, mark_leaving, remove_node
 from totemd.managed.identity import Identity
 from totemd.managed.join.authentication import Prover
 from totemd.managed.join.issued_tickets import ABORTED_MAX, Tickets, TicketUse
-from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, Probe, Propose, Send, Store
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, Propose, Send
 from totemd.managed.join.messages import (
     LENGTH_SIZE,
     Hello,
@@ -477,26 +477,17 @@ def test_an_older_joiner_is_told_to_upgrade_and_leaves_nothing() -> None:
     ticket = world.issue()
     before, kept = world.text, _owners(world)
     sponsor = world.sponsor()
-    assert _code(sponsor.receive(replace(hello_of(2, ticket), newest=1))) == "version"
+    assert _code(sponsor.receive(replace(hello_of(2, ticket), newest=2))) == "version"
     assert (world.text, _owners(world)) == (before, kept)
     assert isinstance(conversation(world, ticket).run(), Finish)
 
 
-def test_joining_through_an_older_member_without_proofs_works() -> None:
-    """Members of early versions send the keys directly, without asking for a proof."""
+def test_a_joiner_takes_no_keys_before_the_challenge() -> None:
     world = World()
-    ticket = world.issue()
-    order, _ = world.probe_order()
-    for first in (order, None):
-        new = joiner(ticket)
-        [hello] = new.connected()
-        assert isinstance(hello, Send)
-        if first is not None:
-            [probe] = new.receive(first)
-            assert isinstance(probe, Probe)
-            assert new.probed(()) == [Send(Report(()))]
-        reservation = Reservation(2, world.record(), KEYS, 300)
-        assert new.receive(reservation) == [Store(reservation)]
+    new = joiner(world.issue())
+    new.connected()
+    [failure] = new.receive(Reservation(2, world.record(), KEYS, 300))
+    assert failure.code == "protocol"
 
 
 def test_an_out_of_order_message_ends_the_handshake() -> None:

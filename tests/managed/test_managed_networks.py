@@ -6,9 +6,9 @@ import pytest
 
 from totemd.errors import OperatorError
 from totemd.managed.editing.links import check_removable, plan_link, without_link
-from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, Send
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner
 from totemd.managed.join.link_addresses import choose_links
-from totemd.managed.join.messages import Hello, Refused, decode, encode
+from totemd.managed.join.messages import Hello, decode, encode
 from totemd.managed.link_trial import Participant, Trial, TrialResult, TriedLink, trial_problems
 from worlds.joining_world import (
     CLUSTER_ID,
@@ -18,7 +18,6 @@ from worlds.joining_world import (
     cluster,
     hello_of,
     identity,
-    introduce,
     listed,
     loaded,
 )
@@ -81,21 +80,6 @@ def test_a_link_added_meanwhile_aborts_the_join():
     outcome = talk.run()
     assert outcome.code == "rejected"
     assert "a link was added or removed during the join" in outcome.reasons[0]
-
-
-@pytest.mark.parametrize(("text", "accepted"), [(cluster(), True), (cluster(FIRST), False)])
-def test_a_joiner_of_an_earlier_version_joins_where_there_is_one_network(text, accepted):
-    world = World(text)
-    hello = hello_of(2, world.issue())
-    assert hello.newest == 2
-    [action, *_] = introduce(world.sponsor(), hello, identity(2))
-    assert isinstance(action, Send)
-    if accepted:
-        assert not isinstance(action.message, Refused)
-    else:
-        assert action.message.code == "version"
-        assert "this cluster has 2 links" in action.message.reasons[0]
-        assert "install the member's version here, then join with the same ticket" in action.message.reasons[0]
 
 
 def test_link_information_round_trips():

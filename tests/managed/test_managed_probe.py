@@ -79,15 +79,6 @@ def test_replies_carry_proofs_that_only_members_can_compute() -> None:
     assert not right & {(*way, answer_proof(order().key, CLUSTER, b"p" * 16, way, OWN)) for way in ways}
 
 
-def test_older_members_reply_without_proofs() -> None:
-    prober = Prober(order(), OWN)
-    for nodeid, _, _ in NODES:
-        for asked in (ASK_UNICAST, ASK_MULTICAST, ASK_ECHO):
-            prober.receive(Probe(ANSWER, asked, b"p" * 16, nodeid, OWN).to_bytes(order().key, 1452))
-    assert prober.complete
-    assert {proof for _, _, proof in prober.proofs()} == {bytes(16)}
-
-
 def test_without_multicast_only_unicast_paths_count() -> None:
     prober = Prober(order(group=None), OWN)
     assert all(target is not None for target, _ in prober.due())

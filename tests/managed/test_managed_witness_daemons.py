@@ -153,7 +153,7 @@ def test_a_restored_node_cannot_remove_a_later_member():
     assert witness.record.removed == (B,)
 
 
-def test_earlier_releases_read_the_same_fields():
+def test_a_stored_record_may_lack_the_optional_fields():
     old = WitnessRecord((A, B), 3, A, 5)
     new = WitnessRecord((A, B), 3, A, 5, daemon=FIRST, removed=(C,), nodes_since=2)
     assert msgpack.unpackb(old.encode()) == msgpack.unpackb(new.encode())[:-1] == [1, [A, B], 3, A, 5, b"", 0, False]

@@ -152,7 +152,7 @@ def test_a_path_that_drops_large_packets_does_not_keep_the_ring_from_forming(nar
 
 def test_unknown_capabilities_and_full_records_pass_the_smallest_mtu():
     world = started(5, totem=[("netmtu", str(NETMTU_MIN))])
-    filler = Random(0).randbytes(limits.DAEMON_ENTRIES_BYTES_MAX - 200)
+    filler = Random(0).randbytes(limits.DAEMON_ENTRIES_BYTES_MAX - 300)
     for nodeid in world.hosts:
         world.records(nodeid).declare("future")
         world.records(nodeid).provide("later", lambda: filler)
@@ -180,7 +180,7 @@ def test_status_shows_the_version_in_the_record_if_it_is_printable():
     node = world.lives[1].node
     world.form()
     world.run(0.1)
-    assert [member["version"] for member in node.status()["members"]] == [__version__, __version__, "9.1"]
+    assert [member["version"] for member in node.status()["members"]] == [__version__, None, "9.1"]
 
 
 def test_a_client_is_answered_once_its_entry_is_agreed():

@@ -4,7 +4,6 @@ from random import Random
 
 from totemd import __version__
 from totemd.services.base import ServiceId
-from totemd.services.versions import Versions
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 
@@ -12,35 +11,21 @@ def versions(world, nodeid):
     return {node["nodeid"]: node["version"] for node in world.lives[nodeid].node.nodes()}
 
 
-def restart(world, nodeid, change):
+def restart(world, nodeid, version):
     world.crash(nodeid)
     world.start(nodeid)
-    change(world.lives[nodeid].node)
+    world.lives[nodeid].node.ring.records.provide("version", lambda: version)
     assert world.run(10, world.settled)
     world.run(0.2)
 
 
 def test_versions_follow_an_upgrade_and_a_downgrade(formed_world):
-    def upgraded(node):
-        Versions.__init__(node.versions, node.service_host("MAIN"), "9.1.0", node.ring.records)
-        node.ring.records.provide("version", lambda: b"9.1.0")
-
-    def without_record(node):
-        Versions.__init__(node.versions, node.service_host("MAIN"), "0.2.0", node.ring.records)
-        node.ring.records.provide("version", lambda: None)
-
-    def downgraded(node):
-        without_record(node)
-        node.versions.retry_pending = lambda: None
-
     world = formed_world(3)
     world.run(0.2)
     assert versions(world, 1) == dict.fromkeys((1, 2, 3), __version__)
-    restart(world, 3, upgraded)
-    assert versions(world, 1) == versions(world, 3) == {1: __version__, 2: __version__, 3: "9.1.0"}
-    restart(world, 3, without_record)
-    assert versions(world, 1) == {1: __version__, 2: __version__, 3: "0.2.0"}
-    restart(world, 3, downgraded)
+    restart(world, 3, b"9.1.0")
+    assert versions(world, 1) == {1: __version__, 2: __version__, 3: "9.1.0"}
+    restart(world, 3, None)
     assert versions(world, 1) == {1: __version__, 2: __version__, 3: None}
     world.crash(2)
     world.run(3)
@@ -61,7 +46,7 @@ def test_unknown_services_and_functions_are_ignored(formed_world):
 
     before = state()
     known = {service.service_id: service.message_kinds for service in nodes[0].services.values()}
-    known |= {ServiceId.NODELISTS: 4, ServiceId.HISTORY: 2, ServiceId.VERSIONS: 1}
+    known |= {ServiceId.NODELISTS: 4, ServiceId.HISTORY: 2}
     for service in (*range(8), *range(32, 38), 63, 0x7FFF):
         first = known.get(service, 0)
         for function in (first, first + 1, first + 2, 0xFFFF):

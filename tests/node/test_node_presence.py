@@ -81,40 +81,6 @@ def test_nothing_is_confirmed_without_a_lease():
     assert store(formed(3, silence_ms=0)).confirm() == (0, [])
 
 
-def test_nothing_is_confirmed_beside_an_older_store():
-    world = formed(3)
-    client, older = store(world), Client(world, 2)
-    term = client.confirm()[0]
-    older.ask("cpg_join", group=FILES)
-    world.run(0.5)
-    assert client.confirm() == (0, [])
-    older.close()
-    world.run(0.5)
-    assert client.confirm()[0] == term != 0
-
-
-def test_a_store_without_a_member_entry_would_expire_the_locks_of_a_paused_node():
-    world = formed(3)
-    presence, older = world.lives[1].node.presence, store(world, 2)
-    assert not presence.all_honour_pauses()
-    older.close()
-    world.run(0.5)
-    assert presence.all_honour_pauses()
-
-
-def test_nothing_is_confirmed_while_the_join_of_an_older_store_is_missing(monkeypatch):
-    world = formed(3)
-    client, life = store(world), world.lives[1]
-    arrive = life.arrive
-    monkeypatch.setattr(
-        life, "arrive", lambda data, source, unicast: FILES in data or arrive(data, source, unicast=unicast)
-    )
-    Client(world, 2).ask("cpg_join", group=FILES)
-    world.run(0.5)
-    assert len(life.node.cpg.members(FILES)) == 1
-    assert client.confirm() == (0, [])
-
-
 def test_a_term_ends_with_the_connection():
     world = formed(3)
     client, second = store(world), Client(world, 1)

@@ -106,13 +106,13 @@ def test_a_starting_voter_stands_aside_until_the_witness_answers_or_time_is_up(a
 
 def test_a_notice_ends_a_daemon_unless_its_origin_turns_up_during_the_start():
     """[IDENT-4], [IDENT-5], [IDENT-6]"""
-    for is_starting, turns_up, has_evidence in product((False, True), repeat=3):
+    for is_starting, turns_up in product((False, True), repeat=2):
         daemon = Daemon().start()
         daemon.form(())
         daemon.wait(0 if is_starting else TIMEOUT_S)
-        notice = Notice(credentials(2), 5, (1, 3)) if has_evidence else Notice(credentials(2), 0, ())
+        notice = Notice(credentials(2), 5, (1, 3))
         daemon.seal.on_judged(2, credentials(2), None)
-        daemon.seal.on_refused(2, refused(Reason.REMOVED, "out", "join", notice.encode() if has_evidence else b""))
+        daemon.seal.on_refused(2, refused(Reason.REMOVED, "out", "join", notice.encode()))
         daemon.wait(0)
         assert daemon.is_aside
         assert daemon.standing.has_given_up != is_starting

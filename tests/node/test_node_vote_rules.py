@@ -15,7 +15,6 @@ from totemd.node.presence import Presence, expect_keepalive
 from totemd.node.voting import BOUND_FILE, NodeVoting
 from totemd.services.cpg.events import CpgMember
 from totemd.services.pauses import PAUSE_MAX_S
-from totemd.totem.membership.state import State
 from worlds.small_configuration import small_configuration
 
 BASE = small_configuration("10.0.0.1", "10.0.0.2", "10.0.0.3")
@@ -40,9 +39,7 @@ def wait(context, seconds):
 def watching_a_store(context):
     """Return a presence with leases from nodes 1 to 4, of which 4 is unlisted, and the ring's state that it reads."""
     core = SimpleNamespace(
-        detector=SimpleNamespace(lease=SimpleNamespace(members=(1, 2, 3, 4)), counted=None, token_seq=5),
-        membership=SimpleNamespace(state=State.OPERATIONAL),
-        ordering=SimpleNamespace(aru=5, old_aru=5),
+        detector=SimpleNamespace(lease=SimpleNamespace(members=(1, 2, 3, 4)), counted=None),
     )
     cpg = SimpleNamespace(members=lambda group: [CpgMember(1, PID)])
     presence = Presence(context, SimpleNamespace(core=core), cpg, lambda: context.configuration.votes)
@@ -87,15 +84,12 @@ def test_the_witness_counts_only_through_a_holder_that_grants_and_has_stayed():
         assert (presence.lapses == lapses) == (has_both or keeps_witness)
 
 
-def test_a_store_is_confirmed_only_by_a_running_daemon_that_has_every_message():
+def test_a_store_is_confirmed_only_by_a_running_daemon():
     context = context_with()
-    presence, core = watching_a_store(context)
-    for state, aru, old_aru, stopping in product(State, (4, 5, 6), (4, 5, 6), (False, True)):
-        core.membership.state = state
-        core.ordering = SimpleNamespace(aru=aru, old_aru=old_aru)
+    presence, _ = watching_a_store(context)
+    for stopping in (False, True):
         context.stopping = stopping
-        received = old_aru if state is State.RECOVERY else aru
-        assert bool(presence.confirm(PID, 60)[0]) == (received >= 5 and not stopping)
+        assert bool(presence.confirm(PID, 60)[0]) != stopping
 
 
 def test_a_store_is_watched_once_and_leaves_no_timer():

@@ -3,7 +3,6 @@
 from functools import partial
 from itertools import count, product
 
-import msgpack
 import pytest
 
 from totemd.managed.witness import decide
@@ -57,11 +56,6 @@ def test_a_reservation_ends_with_its_connection(closed, result):
     assert witness.ask(A, Action.CLAIM, 1.0, yields=True).result is result
 
 
-def test_a_claim_of_release_0_4_does_not_yield():
-    request = Request.decode(msgpack.packb([1, ID, 1, 1, 0, [], 1, b"", 0, False, [2, A[:8], b"", b"", 0]]))
-    assert (request.stake, request.yields) == (Stake.NONE, False)
-
-
 def test_a_deferred_claim_is_repeated_soon_and_is_no_refusal():
     exchange = Exchange(ID, A, count(1))
     exchange.begin(Request(ID, 0, Action.CLAIM, 0), 0.0)
@@ -69,11 +63,11 @@ def test_a_deferred_claim_is_repeated_soon_and_is_no_refusal():
     assert (exchange.is_usable, exchange.claim_was_refused, exchange.deadline) == (True, False, RETRY_S)
 
 
-@pytest.mark.parametrize(("holder", "size", "is_seen"), [(B, 8, True), (B, 4, False), (A, 8, False)])
-def test_a_witness_of_release_0_4_shows_that_it_sees_the_holder(holder, size, is_seen):
+@pytest.mark.parametrize("is_seen", [True, False])
+def test_the_last_reply_says_whether_the_witness_sees_the_peer(is_seen):
     exchange = Exchange(ID, A, count(1))
     exchange.begin(Request(ID, 0, Action.POLL, 0), 0.0)
-    exchange.answered(Reply(1, Result.HELD, WitnessRecord((A, B), holder=holder), holder[:size]), 0.0)
+    exchange.answered(Reply(1, Result.HELD, WitnessRecord((A, B), holder=B), B[:8], sees_peer=is_seen), 0.0)
     assert exchange.sees_peer == is_seen
     exchange.failed("timed out", 1.0)
     assert not exchange.sees_peer

@@ -35,7 +35,7 @@ def list_of(nodeids, **fields):
 class Member:
     """Node 1 in a synchronized ring."""
 
-    def __init__(self, listed, members, *, quorate=True, corosync=(), unknown=()):
+    def __init__(self, listed, members, *, quorate=True, corosync=()):
         self.effects = []
         self.context = NodeContext(file_with(listed), self.effects.append, 100.0)
         self.sent = []
@@ -43,8 +43,7 @@ class Member:
         self.agreed = []
         self.advertised = []
         records = SimpleNamespace(
-            has=lambda nodeid, _: nodeid not in corosync and nodeid not in unknown,
-            lacks=lambda nodeid, _: nodeid in corosync,
+            has=lambda nodeid, _: nodeid not in corosync,
             declare=lambda _, supported: None,
         )
         core = SimpleNamespace(
@@ -87,15 +86,13 @@ class Member:
 @pytest.mark.parametrize(("old", "new"), [(THREE, FOUR), (FOUR, THREE)])
 def test_a_quorate_ring_changes_its_list_when_all_members_that_can_have_stated_it(old, new):
     """[LST-3], [LST-4], [LST-11]"""
-    for files in product((old, new), (old, new, "silent"), (old, new, "corosync", "unknown")):
-        member = Member(
-            old, THREE, corosync=[3] if "corosync" in files else [], unknown=[3] if "unknown" in files else []
-        )
+    for files in product((old, new), (old, new, "silent"), (old, new, "corosync")):
+        member = Member(old, THREE, corosync=[3] if "corosync" in files else [])
         member.lists.configured(file_with(files[0]))
         for sender, nodeids in enumerate(files, 1):
             if nodeids in (old, new):
                 member.deliver(sender, nodeids)
-        assert member.in_force == (old if {old, "silent", "unknown"}.intersection(files) else new)
+        assert member.in_force == (old if {old, "silent"}.intersection(files) else new)
         assert member.lists.unlisted_votes(THREE) == (files[0] == THREE and FOUR in files)
         assert member.lists.unlisted_votes((1, 5)) == 1
 

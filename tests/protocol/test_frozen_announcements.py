@@ -26,7 +26,7 @@ def test_the_flags_of_service_messages():
         sync.encode_service_build(sync.ServiceBuild(RingId(1, 1), (), True))[sync.SERVICE_BUILD_SIZE :] == b"\1\0\0\0"
     )
     assert numbers(sync, "_AT_") == [1]
-    assert numbers(changes, "FLAG_") == [1, 2, 4, 8, 16]
+    assert numbers(changes, "FLAG") == [1, 2, 4, 24]
     assert (nodelists.FORMAT, numbers(nodelists, "FLAG_")) == (1, [1, 2])
 
 

@@ -300,11 +300,6 @@ _CHANGES = {
             lambda f: changes.Withdraw(_ring(f["ring"]), f["number"], f["reason"].decode()),
         ),
         (changes.ChangesFunction.CONFIRM, lambda f: changes.Confirm(_ring(f["ring"]), f["version"], f["ident"])),
-        (changes.ChangesFunction.CHECK, lambda f: changes.Check(_ring(f["ring"]), f["ident"], f["data"])),
-        (
-            changes.ChangesFunction.CHECKED,
-            lambda f: changes.Checked(_ring(f["ring"]), f["ident"], f["reason"].decode()),
-        ),
         (changes.ChangesFunction.REVERT, lambda f: changes.Revert(_ring(f["ring"]), f["version"], f["ident"])),
     )
 }

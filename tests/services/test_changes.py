@@ -6,14 +6,14 @@ from totemd.errors import BadPacket
 from totemd.ids import RingId
 from totemd.managed.change import Change
 from totemd.managed.editing.nodelist import ListedNode, remove_node, replace_host, set_votes
-from totemd.services.changes import Outcome, ReplicatedConfiguration, synchronization
+from totemd.services.changes import Outcome
 from totemd.services.changes.dry_runs import DRY_RUN_TIMEOUT_S
 from totemd.services.changes.ledger import Accepted
 from totemd.services.changes.proposals import DECIDE_S, PROPOSALS_MAX
 from totemd.services.changes.store import PENDING_PARSES_MAX, ChangeStore
 from totemd.services.questions.service import OPEN_MAX
 from totemd.wire.changes import VERSION_LIMIT, ChangesFunction, State, decode_changes, encode_changes
-from worlds.changes_cluster import ChangesCluster, cluster_text
+from worlds.changes_cluster import ChangesCluster, ChangesWithQuestions, cluster_text
 from worlds.service_cluster import FakeHost
 
 
@@ -436,7 +436,7 @@ def test_invalid_stored_state_is_rejected_at_startup() -> None:
     environment = cluster.environment[1]
     for stored in ({}, {"committed": b"\x90"}, {**environment.disk.files, "state": b"\x91\x01"}):
         with pytest.raises(BadPacket):
-            ReplicatedConfiguration(FakeHost(1), environment, stored, environment.active)
+            ChangesWithQuestions(FakeHost(1), environment, stored, environment.active)
 
 
 def decided_at_node_1_alone() -> tuple[ChangesCluster, bytes]:
@@ -603,24 +603,6 @@ def test_a_change_withdrawn_on_full_disks_does_not_block_the_next_ring() -> None
     cluster.wait(15)
     assert all(cluster.service(nodeid).settled for nodeid in (1, 2, 3))
     ident = cluster.propose(2, cluster.change(2, join="60"))
-    cluster.settle()
-    assert cluster.outcomes[ident].accepted
-
-
-def test_a_member_that_requires_all_disks_makes_changes_wait(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(synchronization, "FLAG_UNDERSTANDS_UNABLE", 0)
-    cluster = three()
-    cluster.environment[2].disk.refuses = FULL
-    ident = cluster.propose(1, cluster.change(1, token="1500"))
-    cluster.wait(4)
-    assert cluster.outcomes[ident].reasons == {2: f"it cannot be stored: {FULL}"}
-    assert cluster.outcomes[ident].undecided
-    cluster.environment[2].disk.refuses = ""
-    cluster.wait(2)
-    assert cluster.versions() == [1, 1, 1]
-    ident = cluster.propose(1, cluster.change(1, token="1500"))
     cluster.settle()
     assert cluster.outcomes[ident].accepted
 

@@ -89,9 +89,9 @@ def test_a_node_with_a_full_disk_has_still_checked_the_removal():
 
 def test_the_acceptance_of_another_removed_node_is_not_a_check():
     cluster = formed((1, 1, 1), {1, 2, 3})
-    # Node 2 runs an older release, which accepts its removal at once.
-    older = cluster.service(2)._attempts
-    older._accept_own_removal = older._accept
+    # Node 2 is faulty, and accepts its removal at once.
+    faulty = cluster.service(2)._attempts
+    faulty._accept_own_removal = faulty._accept
     cluster.propose(2, cluster.change(2, cluster_text({1: 9})))
     run_only(cluster, 2, 3)
     assert cluster.service(3).pending()["prepared"] == [2]

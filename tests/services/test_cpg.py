@@ -548,7 +548,7 @@ def test_head_of_decodes_only_valid_multicasts(group: bytes, pid: int, data: byt
     cpg = Cpg(FakeHost(1))
     head = cpg.head_of(2, _mcast(2, group, pid, data, 0))
     assert head is not None
-    assert (head.group, head.pid, head.size, head.encoded, head.mapped) == (group, pid, len(data), b"", b"")
+    assert (head.group, head.pid, head.size) == (group, pid, len(data))
     for spoilt in range(1, 5):
         assert cpg.head_of(2, _mcast(2, group, pid, data, spoilt)) is None
 

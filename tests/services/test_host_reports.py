@@ -17,16 +17,15 @@ from totemd.services.host_reports import REPORT_BYTES_MAX, REUSE_S, HostReports
 from totemd.services.questions.messages import REPLY_FUNCTION, Reply, encode
 from totemd.services.questions.service import Questions
 from totemd.services.questions.topics import HOST_REPORT
-from totemd.services.versions import ANNOUNCE_FUNCTION, Versions
 from totemd.totem.api import MembershipKind
 from totemd.totem.capabilities import TOTEMD
 from totemd.totem.records import MemberRecord, MemberRecords
-from totemd.wire.service import SERVICE_HEADER_SIZE, decode_service_header
+from totemd.wire.service import decode_service_header
 from worlds.service_cluster import FakeHost
 
 
 class Ring:
-    """The first `count` nodes make reports. The last node knows only versions."""
+    """The first `count` nodes make reports. The last node runs corosync."""
 
     def __init__(self, count=2):
         last = count + 1
@@ -41,9 +40,8 @@ class Ring:
             questions = Questions(host, records)
             self.nodes[n] = HostReports(host, questions)
             self.nodes[n].inspect = lambda n=n: self.inspections.append(n)
-            versions = Versions(host, "1", records)
-            self.services[n] = {ServiceId.QUESTIONS: questions, ServiceId.VERSIONS: versions}
-        self.services[last] = {ServiceId.VERSIONS: Versions(self.hosts[last], "1", records)}
+            self.services[n] = {ServiceId.QUESTIONS: questions}
+        self.services[last] = {}
         self.change(tuple(self.hosts))
 
     def multicast(self, sender, message, safe=False, needs_confirmation=True):
@@ -92,7 +90,6 @@ def test_reports_are_made_only_on_request_and_reused():
     ring.wait(REUSE_S)
     assert ring.deliver() == 0
     assert ring.seen("silent_s") == {1: 0, 2: 0}
-    assert ring.services[3][ServiceId.VERSIONS].of(1) == "1"
 
 
 def test_a_member_that_does_not_answer_is_silent_until_it_leaves():
@@ -115,13 +112,6 @@ def test_slow_deliveries_are_reported(delay_s):
         ring.seen("host")
         ring.deliver(delay_s)
     assert ring.seen("host")[1]["slow_messages_s"] == (delay_s if delay_s >= SLOW_S else 0)
-
-
-@given(st.binary(max_size=30))
-def test_whatever_follows_a_version_is_ignored(attachment):
-    node = Ring().services[1][ServiceId.VERSIONS]
-    node.receive(ANNOUNCE_FUNCTION, 2, bytes(SERVICE_HEADER_SIZE) + b"2\0" + attachment)
-    assert node.of(2) == "2"
 
 
 @pytest.mark.parametrize("facts", [{"a": b"bytes"}, {1: 2}, [], {"a": "x" * REPORT_BYTES_MAX}])

@@ -30,7 +30,7 @@ class Members(Histories):
     def start(self, nodeid):
         super().start(nodeid)
         host = Host(self, nodeid)
-        node = self.nodes[nodeid] = Questions(host, SimpleNamespace(declare=lambda _: None, has=lambda *_: True))
+        node = self.nodes[nodeid] = Questions(host, SimpleNamespace(has=lambda *_: True))
         node.host = host
         node.synchronized = node.retry_pending
         node.tasks = Tasks(host, node)

@@ -83,7 +83,7 @@ def test_only_all_votes_can_do_without_the_last_survivors(votes):
 @pytest.mark.parametrize(
     ("members", "older", "breakers"), [((2, 3, 4), {4}, [2]), ((3, 4), {4}, []), ((2, 3, 4), (), [])]
 )
-def test_a_new_tie_breaker_binds_unasked_only_in_a_majority_with_an_older_node(members, older, breakers):
+def test_a_new_tie_breaker_binds_unasked_only_in_a_majority_with_corosync(members, older, breakers):
     cluster = formed(4, tie_breaker=TieBreaker.LOWEST)
     cluster.older = older
     cluster.begin(members)

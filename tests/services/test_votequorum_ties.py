@@ -91,7 +91,7 @@ def test_members_agree_and_one_ring_at_most_has_quorum(form, wait_for_all, last_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", [TieBreaker.LOWEST, TieBreaker.HIGHEST])
-def test_a_ring_with_an_older_node_decides_as_that_does(form):
+def test_a_ring_with_corosync_decides_as_that_does(form):
     for seed in range(RUNS):
         mixed, older = (drawn_cluster(Random(seed), form) for _ in range(2))
         mixed.older, older.older = {Random(seed).randint(1, mixed.size)}, set(older.node_votes)

@@ -16,7 +16,6 @@ from simulator.world import World
 from totemd.managed import witness as witness_rules
 from totemd.managed.change import Change
 from totemd.node.witness.service import INTRODUCTION_S, WitnessService
-from totemd.services.changes import synchronization
 from totemd.services.changes import witness as change_rules
 from totemd.services.changes.confirmation import Confirmation
 from totemd.services.changes.service import ReplicatedConfiguration
@@ -243,11 +242,6 @@ def test_a_member_without_a_vote_coordinates_changes_for_the_holder():
 )
 def test_an_unsafe_configuration_is_rejected(old, new, reason):
     assert reason in change(cluster(votes="1 1 0", until=1), 1, lambda text: text.replace(old, new))
-
-
-def test_an_older_member_prevents_a_witness(monkeypatch):
-    monkeypatch.setattr(synchronization, "FLAG_SUPPORTS_WITNESS", 0)
-    assert "does not support a witness" in change(cluster(witness=0), 1, lambda text: with_witness(text, 1))
 
 
 def test_a_superseded_removal_does_not_keep_the_witness_suspended():

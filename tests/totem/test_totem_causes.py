@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from totemd.diagnosis.older import plain_reason
 from totemd.ids import RingId
 from totemd.totem.causes import Cause, CauseKind, Departure, describe
 
@@ -80,6 +79,6 @@ def test_a_change_lists_its_first_cause_and_all_joins_and_leaves() -> None:
         (CauseKind.CRASHED, (), {2: Departure.CRASHED}, "node 2 crashed (its daemon ended without leaving)"),
     ],
 )
-def test_the_summary_is_the_same_for_older_daemons(kind, joined, left, summary) -> None:
+def test_the_summary_is_short(kind, joined, left, summary) -> None:
     change = Cause(kind, (2,)), joined, left
-    assert describe(*change, as_summary=True) == plain_reason(describe(*change)) == summary
+    assert describe(*change, as_summary=True) == summary

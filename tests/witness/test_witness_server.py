@@ -116,14 +116,13 @@ async def test_the_holder_survives_a_crash_and_the_client_reconnects(witness, nu
     assert "--state-dir" in witness.ctl("serve", "--listen", witness.address, status=1)
 
 
-async def test_a_failed_write_is_explained_to_nodes_that_understand_it(witness, nursery):
-    new, old = new_cluster(witness, nursery)
+async def test_a_failed_write_is_explained(witness, nursery):
+    new, _ = new_cluster(witness, nursery)
     obstacle = witness.state / f".{new.settings.ident.hex()}.record.new"
     obstacle.mkdir()
     fault = await new.ask(daemon=b"12345678")
     assert (fault.kind, fault.path) == ("unwritable", str(witness.state))
     assert "Is a directory" in fault.error
-    assert await old.ask() == "the connection was closed"
     obstacle.rmdir()
     assert await new.ask(daemon=b"12345678") is Result.OK
 

@@ -26,7 +26,7 @@ WAIT_S: Final = 3.0
 
 @record
 class NodeHost:
-    """One node's host. `host` is None if the node is absent, silent, or runs an older daemon."""
+    """One node's host. `host` is None if the node is absent, silent, or runs corosync."""
 
     nodeid: NodeId
     name: str
@@ -65,7 +65,6 @@ class Hosts:
 @operation(Declaration("Hosts", "node usage", route="GET /hosts", right="status"))
 def list_hosts(session: Session) -> Hosts:
     """Show each node's use of CPU, memory and disks."""
-    session.require_recent_daemon("reports on the hosts")
     found = {each.nodeid: each.host for each in current_hosts(session.daemon, WAIT_S) if each.silent_s is None}
     return Hosts(tuple(NodeHost(node.nodeid, node.name, found.get(node.nodeid)) for node in session.daemon.nodes()))
 

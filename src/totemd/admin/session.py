@@ -169,7 +169,9 @@ class Session(ExitStack):
             if found.state != "member":
                 raise CommandError(f"nothing was done, because {label} is not in this node's ring", "not_exist")
             if is_too_old(found.version or ""):
-                raise CommandError(f"{label} runs corosync or an older totemd: do this on that node", "not_supported")
+                raise CommandError(
+                    f"{label} runs corosync, or a totemd that is too old: do this on that node", "not_supported"
+                )
         return found
 
     def on(self, node: str | None, request: Request[T]) -> Request[T]:
@@ -195,11 +197,6 @@ class Session(ExitStack):
             raise error from None
         except Refused as refusal:
             raise CommandError(refusal.message, refusal.code) from None
-
-    def require_recent_daemon(self, purpose: str) -> None:
-        """Raise CommandError if the daemon is older than the previous release, and so may not know `purpose`."""
-        if is_too_old(self.daemon.welcome.version):
-            raise CommandError(f"the running daemon is too old for {purpose}: upgrade and restart it", "not_supported")
 
 
 def find_node(nodes: Iterable[Node], wanted: str) -> Node:

@@ -77,9 +77,6 @@ class Task:
         try:
             return self._daemon.call(request, timeout_s=None if arguments.get("fresh") else ANSWER_S)
         except Refused as refusal:
-            if refusal.code == "bad_request":
-                text = "the running daemon is too old for change ids: upgrade and restart it"
-                raise Refused("no_change_ids", text) from None
             # A member may have left while it was asked, possibly because of this very change.
             if refusal.code != "busy" or not retries:
                 raise

@@ -18,7 +18,6 @@ from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.files import FileEntry
 from totemd.client.records import Node
-from totemd.client.versions import cluster_version
 from totemd.config.uidgid import WEB_USER
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.trust import root_only
@@ -41,14 +40,11 @@ from totemd.host.web.settings import (
     link_to,
 )
 from totemd.record import record
-from totemd.releases import Feature, Release
 
 PROBE_TIMEOUT_S: Final = 2.0
 PROBE_INTERVAL_S: Final = 0.3
 
 _LOCAL: Final = "It decides who can reach the API, and handles the key of the certificate authority."
-
-_CHAINS: Final = Feature("signing with a later key of the authority", Release(0, 4))
 
 
 @record
@@ -244,7 +240,6 @@ def _explained(refusal: Refused) -> CommandError:
     texts = {
         "access": "only root may change remote access: use sudo",
         "conflict": "someone else has just changed remote access: run the command again",
-        "not_supported": "the running totemd-files is too old for remote access: upgrade and restart it",
     }
     return CommandError(texts.get(refusal.code, refusal.message), refusal.code)
 
@@ -276,8 +271,7 @@ def _authority(
     scope = widened(scope_of(current), hosts, domains)
     if set(scope) == set(scope_of(current)):
         return authority, current, "kept"
-    sends_chains = cluster_version(session.daemon).has(_CHAINS)
-    return authority, authority.certificate(scope, now, with_new_key=sends_chains), "widened"
+    return authority, authority.certificate(scope, now, with_new_key=True), "widened"
 
 
 def _write(session: Session, files: dict[str, FileEntry], contents: dict[str, bytes]) -> bool:

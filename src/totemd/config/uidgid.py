@@ -3,9 +3,7 @@
 The `uidgid` sections, including those in uidgid.d, grant full access. The section `readers` grants read-only access,
 and `applications` adds process groups and elections to that.
 """
-# These levels have their own sections, because corosync and older totemd versions reject unknown keys in uidgid. All
-# their names go on one line of a single section, because older totemd versions would not notice a second section when
-# comparing configurations.
+# These levels have their own sections, because corosync rejects unknown keys in uidgid.
 
 from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias

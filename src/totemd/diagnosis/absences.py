@@ -8,9 +8,8 @@ from totemd.diagnosis.causes import current_state, path_faults, path_to, sign_of
 from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text
 from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.incidents import departures, joined_in, lacked_disk
-from totemd.diagnosis.older import warning_facts
 from totemd.ids import NodeId
-from totemd.naming import phrase
+from totemd.naming import excerpt, phrase
 from totemd.record import replace
 
 TOGETHER_S: Final = 3.0
@@ -26,6 +25,14 @@ _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
 _MISMATCH_KINDS: Final = ("nodelist", "transport")
 ABSENCE_WARNING_KINDS: Final = (_OTHER_KEY, QUARANTINE, *_BROKEN_LINK_KINDS, *_MISMATCH_KINDS)
 """The kinds of daemon warning that explain why a node is missing from the ring."""
+
+
+def warning_facts(warning: ClusterWarning) -> dict[str, Any]:
+    """Return the two parts of a warning, as the facts `problem` and `advice`."""
+    whole = phrase(warning.text, warning.mentions)
+    problem = excerpt(whole, warning.problem or warning.text)
+    remedy = excerpt(whole, warning.remedy)
+    return {"problem": problem, "advice": remedy or found("step.log")}
 
 
 def absent_nodes(status: Status, nodes: Sequence[Node]) -> set[NodeId]:

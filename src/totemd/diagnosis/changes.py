@@ -7,7 +7,6 @@ from totemd.client.records import HistoryEvent
 from totemd.diagnosis.explanation import ALIKE_MAX
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.incidents import RECENT_S, is_recent
-from totemd.diagnosis.older import service_of
 from totemd.services.history.event import SERVICE_KINDS, EventKind
 
 JUST_BEFORE_S: Final = 300.0
@@ -25,6 +24,11 @@ def _items(event: HistoryEvent, key: str) -> Sequence[object]:
 
 def _changes(event: HistoryEvent) -> list[Mapping[str, object]]:
     return [change for change in _items(event, "changes") if isinstance(change, Mapping)]
+
+
+def service_of(event: HistoryEvent) -> str | None:
+    """Return the service that a "service_*" event is about."""
+    return str(event.details["service"]) if "service" in event.details else None
 
 
 def changed_services(event: HistoryEvent) -> list[str]:

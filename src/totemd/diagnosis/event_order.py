@@ -7,7 +7,7 @@ from totemd.ids import NodeId
 
 
 def ring_seq_of(event: HistoryEvent) -> int | None:
-    """Return the sequence number of the ring in which a history event occurred; None if an older totemd recorded it."""
+    """Return the sequence number of the ring in which a history event occurred; None if it was not recorded."""
     seq = event.details.get("ring_seq")
     return seq if isinstance(seq, int) else None
 

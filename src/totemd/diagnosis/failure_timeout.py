@@ -73,11 +73,7 @@ def _why_no_lease(timeout: FailureTimeout) -> str:
     if not timeout.seconds:
         return "totem.silence is 0"
     if len(nodes) > 1:
-        return say(
-            "{} run corosync or an older totemd, or have heartbeats turned off (totem.silence: 0)", listed(nodes)
-        )
+        return say("{} run corosync, or have heartbeats turned off (totem.silence: 0)", listed(nodes))
     if nodes:
-        return say(
-            "{} runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)", listed(nodes)
-        )
-    return "a member runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"
+        return say("{} runs corosync, or has heartbeats turned off (totem.silence: 0)", listed(nodes))
+    return "a member runs corosync, or has heartbeats turned off (totem.silence: 0)"

@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.client.records import HistoryEvent, Member, Node
 from totemd.errors import printable
-from totemd.naming import listed, named, node_name, phrase
+from totemd.naming import listed, mention, named, node_name, phrase, say
 
 _FIRST_WORD: Final = re.compile(r"(?!totem|corosync|systemd|knet|qnetd)[a-z]+('s)?,? ")
 
@@ -47,5 +47,11 @@ def with_names(text: str, names: Mapping[int, str]) -> str:
 
 
 def event_text(event: HistoryEvent) -> str:
-    """Return the text of an event, with its nodes marked. Older releases recorded no marks."""
+    """Return the text of an event, with its nodes marked."""
     return phrase(event.text, event.details.get("mentions"))
+
+
+def author(who: str) -> str:
+    """Mark the node in the `who` of a configuration change. The daemon ends that field with its own id."""
+    match = re.fullmatch(r"(.* o[nf] |)node ([0-9]{1,10})", who)
+    return say("{}{}", match[1], mention(int(match[2]))) if match else who

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent, HostFacts, Node, Status, sees_peer
-from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, absence_of, absences, is_managed
+from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, absence_of, absences, is_managed, warning_facts
 from totemd.diagnosis.causes import path_faults, path_to, sign_of, with_ruled_out
 from totemd.diagnosis.detector_messages import WAIT_FOR_ALL, forming_text, lease_text, quorum_blocker
 from totemd.diagnosis.event_order import in_ring_order
@@ -16,7 +16,6 @@ from totemd.diagnosis.finding import Finding, Severity, because, found
 from totemd.diagnosis.incidents import is_recent, joined_in
 from totemd.diagnosis.names import event_text
 from totemd.diagnosis.neighbours import with_neighbours
-from totemd.diagnosis.older import failed_write, recorded_conditions, warning_facts
 from totemd.diagnosis.rules.ring import BUSY, MEASURED
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
@@ -179,7 +178,7 @@ def _conditions(
     for member in status.members:
         host = hosts.get(member.nodeid)
         if host is None or host.conditions is None:
-            yield from recorded_conditions(member.nodeid, events)
+            yield from _recorded_conditions(member.nodeid, events)
             continue
         # A file that has been put right needs no further reload.
         is_mended = not any(fault.kind.startswith(("configuration", "key")) for fault in host.faults)
@@ -188,8 +187,25 @@ def _conditions(
                 yield recorded.get((each.node, each.text), each)
 
 
+def _recorded_conditions(nodeid: NodeId, events: Sequence[HistoryEvent]) -> list[HistoryEvent]:
+    """Derive `HostFacts.conditions` for a member that has not reported, from the events of its running daemon."""
+    latest: dict[object, HistoryEvent] = {}
+    for event in (each for each in events if each.node == nodeid):
+        if event.kind == "started":
+            latest.clear()
+        elif event.kind in ("disk_failed", "disk_works", "configuration_refused", "configuration"):
+            latest[event.kind.partition("_")[0]] = event
+        elif event.kind in ("link_down", "link_up"):
+            latest |= {(str(event.details.get("link")), peer): event for peer in event.nodes if peer != nodeid}
+        elif event.details.get("warning") == "unicast":
+            latest[event.nodes] = event
+    onsets = ("disk_failed", "configuration_refused", "link_down", "warning")
+    return [each for each in latest.values() if each.kind in onsets]
+
+
 def _disk_failure(event: HistoryEvent) -> Finding:
-    error, directory = failed_write(event)
+    error = str(event.details.get("errno", ""))
+    directory = str(event.details.get("directory", ""))
     if code := _DISK_FAULTS.get(error):
         return found("disk", (event.node,), (event,), event=event, repair=found(code, directory=directory))
     return found("disk.unexplained", (event.node,), (event,), event=event)

@@ -3,12 +3,10 @@
 A socket left by a dead daemon is replaced.
 """
 
-import errno
 import fcntl
 import os
 import socket
 import stat
-import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -20,11 +18,6 @@ BACKLOG: Final = 128
 
 LOCK_SUFFIX: Final = ".lock"
 """The suffix appended to the socket's path to name its lock file."""
-
-# Applies if another process has locked the socket's directory. If that process does not listen in time, it is not a
-# daemon and its lock is ignored.
-STARTING_S: Final = 1.0
-"""How long to wait at startup to see whether another daemon is about to listen on the client socket."""
 
 
 class Listener:
@@ -51,7 +44,7 @@ class Listener:
 
     def _open(self, path: Path, opened: ExitStack) -> socket.socket:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
-        if not _lock_file(path.with_name(path.name + LOCK_SUFFIX), opened) or not _lock_directory(path, opened):
+        if not _lock_file(path.with_name(path.name + LOCK_SUFFIX), opened):
             raise MachineError(f"another totemd serves {path}; stop it or choose another {self._option}")
         _remove_stale(path, self._option)
         listener = opened.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
@@ -90,32 +83,6 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
             opened.callback(_unlink, path)
             return True
     return False
-
-
-def _lock_directory(path: Path, opened: ExitStack) -> bool:
-    """Try to lock the directory of the Unix socket `path`. Return whether this daemon may use the socket.
-
-    Older totemd releases rely on this lock to detect a running daemon. The result is False only if another process
-    holds the lock and the socket has a listener. A lock without a listener is ignored after a short wait.
-    """
-    # Older versions have no lock file: they lock the directory, and detect this daemon only by that lock. Anyone who
-    # can read a directory can lock it, so the holder counts as a daemon only if it also listens.
-    end = time.monotonic() + STARTING_S
-    while (descriptor := _lock(path.parent, os.O_RDONLY | os.O_DIRECTORY)) is None:
-        if _is_served(path):
-            return False
-        if time.monotonic() > end:
-            return True
-        time.sleep(0.02)
-    opened.callback(os.close, descriptor)
-    return True
-
-
-def _is_served(path: Path) -> bool:
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
-        client.setblocking(False)
-        # EAGAIN means that the listener's backlog is full.
-        return client.connect_ex(str(path)) in (0, errno.EAGAIN)
 
 
 def _remove_stale(path: Path, option: str) -> None:

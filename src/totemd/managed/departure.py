@@ -226,10 +226,7 @@ def _departure_obstacle(configuration: Configuration, stores: Stores, nodeid: No
     name = _names(configuration, [nodeid])
     if not stores.is_current:
         if me in stores.running:
-            return (
-                "totemd-files on this node does not report its replicas, as in older releases; "
-                "run: systemctl restart totemd-files"
-            )
+            return "totemd-files on this node does not report its replicas; run: systemctl restart totemd-files"
         return (
             f"totemd-files is not running on this node, so it is unknown whether the shared files need the replica on "
             f"{name}; on {name}, run: totemctl cluster leave"

@@ -10,11 +10,9 @@ from totemd.ids import NodeId
 from totemd.managed.change import HistoryEntry
 from totemd.managed.editing.editor import EditedText
 from totemd.managed.removal import find_listed
-from totemd.releases import Feature, Release
 
-KEY_RENEWAL: Final = Feature("renewing the nodes' keys", Release(0, 5))
 RENEWAL_TITLE: Final = "new keys for the cluster and its nodes"
-"""Part of the stored history's format: the only sign of a renewal that 0.5.0 writes and reads. Never reword it."""
+"""Part of the stored history's format: the only sign of a renewal in it. Never reword it."""
 
 
 def names(configuration: Configuration, nodeids: Collection[NodeId]) -> str:

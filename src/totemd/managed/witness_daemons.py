@@ -63,9 +63,10 @@ class Daemons:
             return decide(before)
         refusal = self._refusal(before, sender, request, now)
         if refusal is not None:
-            # Earlier releases do not know these results.
-            known = bool(request.daemon)
-            return Reply(request.serial, refusal if known else Result.UNKNOWN, before if known else None)
+            if not request.daemon:
+                # A test of the connection only asks whether the witness accepts its sender.
+                return Reply(request.serial, Result.UNKNOWN, None)
+            return Reply(request.serial, refusal, before)
         if request.daemon:
             self._contacts[sender] = _Contact(request.daemon, request.peer_daemon, now + IN_CONTACT_S, connection)
             self._preference.heard(sender, request, connection, now)
@@ -95,7 +96,7 @@ class Daemons:
         # If two nodes have removed each other, the holder wins.
         if sender in stored.removed and not (sender == stored.holder and _removes(stored, sender, request)):
             return Result.REMOVED
-        # A poll without an id tests the connection, or comes from an earlier release.
+        # A poll without an id tests the connection.
         if not request.daemon and request.action is Action.POLL:
             return None
         holding = stored.daemon if sender == stored.holder else b""

@@ -70,7 +70,6 @@ from totemd.node.unicast import UnorderedUnicasts
 from totemd.node.upcalls import Upcalls
 from totemd.node.voting import NodeVoting
 from totemd.releases import ClusterVersion
-from totemd.services import FURTHER_SERVICES
 from totemd.services.api_tokens import ApiTokens
 from totemd.services.base import Listener, Service, ServiceId
 from totemd.services.cfg import Cfg
@@ -89,7 +88,6 @@ from totemd.services.questions.topics import CLOCK
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
 from totemd.services.tasks import Tasks
-from totemd.services.versions import Versions
 from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, encode_ev_tracking
 from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
@@ -215,8 +213,6 @@ class Node:
         """Decides whether this daemon may act for its node. None unless totemd replicates corosync.conf."""
         if managed:
             self._make_managed_services(stored_changes, open_box, machine)
-        for make in FURTHER_SERVICES:
-            self._registry.add(make(self.service_host(make.name.upper())))
         self._make_internal_services()
         if boot is not None:
             self._make_history(boot)
@@ -388,10 +384,7 @@ class Node:
             TIMEOUT_READY_FUNCTION: self.timeout_changes.receive_ready,
         }
         self._registry.add_internal(ServiceId.NODELISTS, NodelistService(self.nodelists, handlers))
-        host = self.service_host("MAIN")
-        self.host_reports = HostReports(host, self.questions)
-        self.versions = Versions(host, __version__, self.ring.records)
-        self._registry.add_internal(ServiceId.VERSIONS, self.versions)
+        self.host_reports = HostReports(self.service_host("MAIN"), self.questions)
 
     def _make_history(self, boot: str) -> None:
         # Imported lazily, because most simulated clusters have no history.
@@ -1116,7 +1109,7 @@ class Node:
 
     def _pause_must_hold(self) -> bool:
         # Users of libcpg, such as pacemaker and dlm, fence a node that leaves the ring.
-        return self.cpg.has_library_clients or not self.presence.all_honour_pauses()
+        return self.cpg.has_library_clients
 
     def _pause_announced(self, nodeid: NodeId, seconds: int) -> None:
         if nodeid == self.nodeid and self.api.keepalives is not None:

@@ -11,16 +11,11 @@ from typing import Final
 
 from totemd.config.model import WITNESS_EXPECTED_VOTES
 from totemd.ids import NodeId
-from totemd.ipc.native.access import FILES, LOCKS
+from totemd.ipc.native.access import FILES
 from totemd.node.context import NodeContext
-from totemd.ownership.runners import RUNNERS
-from totemd.releases import Part
-from totemd.services.cluster_version import shown_version
 from totemd.services.cpg import Cpg
 from totemd.services.cpg.events import CpgMember
 from totemd.services.votequorum.electorate import configured_device_votes
-from totemd.totem.capabilities import TOTEMD
-from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
 
 # However long the daemon itself stalls, only one step passes. So its own stall does not use up the timeout.
@@ -124,24 +119,6 @@ class Presence:
         self.grants_changed(self._ring.core.detector.counted)
         return bool(self._granted)
 
-    def all_honour_pauses(self) -> bool:
-        """Return whether all daemons, runners and stores leave a paused node its services and locks."""
-        return self._ring.records.all_have(TOTEMD) and not self.programs_without_entry()
-
-    def programs_without_entry(self) -> set[tuple[NodeId, Part]]:
-        """Return the connected stores and runners that their node's record does not show, as before release 0.4."""
-        connected = {(store.nodeid, Part.STORE) for store in self._cpg.members(FILES)}
-        for group in self._cpg.groups():
-            if group.group.startswith(RUNNERS):
-                connected.add((group.members[0].nodeid, Part.RUNNER))
-        # Until a new ring is synchronized, the groups still have the processes of nodes that left.
-        members = self._ring.records.members
-        return {
-            (nodeid, part)
-            for nodeid, part in connected
-            if nodeid in members and not shown_version(members[nodeid].entries, part)
-        }
-
     def paused(self) -> dict[NodeId, float]:
         """Return the nodes that have left the ring during an announced pause, with its remaining seconds."""
         left = self._ring.core.detector.paused(self._context.now)
@@ -198,25 +175,8 @@ class Presence:
         if pid not in self._terms:
             return 0, ()
         self._expect_keepalive(pid, timeout_s)
-        if not self._granted or self._context.stopping or not self._all_stores_defer(pid) or self._lacks_messages():
+        # The other stores let no lock expire while the holder's own store is a member of their group.
+        is_member = CpgMember(self._context.nodeid, pid) in self._cpg.members(FILES)
+        if not self._granted or self._context.stopping or not is_member:
             return 0, ()
         return self._terms[pid], self._granted
-
-    def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether all totemd-files processes in the cluster support renewing a lock without a multicast.
-
-        `pid` is the local totemd-files. The result is False until it has joined the totemd-files process group.
-        """
-        # A process with that support lets no lock expire while the holder's own totemd-files is still a member. Older
-        # versions ignore that rule.
-        cpg = self._cpg
-        stores = set(cpg.members(FILES))
-        return CpgMember(self._context.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))
-
-    def _lacks_messages(self) -> bool:
-        """Return whether the token's sequence number shows that this node is missing messages."""
-        # Locks must not be extended while a message is missing: it could announce an old version of totemd-files that
-        # ignores lock extensions.
-        core = self._ring.core
-        recovering = core.membership.state is State.RECOVERY
-        return (core.ordering.old_aru if recovering else core.ordering.aru) < core.detector.token_seq

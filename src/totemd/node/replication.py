@@ -53,8 +53,8 @@ class Replication:
         apply_configuration: Callable[[Configuration], str | None],
         stored: Mapping[str, bytes],
         open_box: OpenBox | None,
-        on_taken_out: Callable[[], None] = lambda: None,
-        questions: Questions | None = None,
+        on_taken_out: Callable[[], None],
+        questions: Questions,
     ) -> None:
         """Create the configuration replication service from its `stored` state files. Raise BadPacket if they are
         corrupt.

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.names import event_text, node_label, with_names
-from totemd.diagnosis.older import plain_reason
 from totemd.naming import Mentions, phrase
 from totemd.presentation.times import moment
 
@@ -16,4 +15,4 @@ def line(event: HistoryEvent, names: Mapping[int, str]) -> str:
 
 def reason_text(reason: str, names: Mapping[int, str], summary: str = "", mentions: Mentions = ()) -> str:
     """Format the reason for a membership change, with node names."""
-    return with_names(phrase(summary, mentions) or plain_reason(reason), names)
+    return with_names(phrase(summary, mentions) or reason, names)

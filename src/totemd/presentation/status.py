@@ -7,8 +7,7 @@ from totemd.client.config_records import ConfigurationVersion
 from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.failure_timeout import timeout_lines
-from totemd.diagnosis.names import counted, names_of, node_label, with_names
-from totemd.diagnosis.older import author
+from totemd.diagnosis.names import author, counted, names_of, node_label, with_names
 from totemd.diagnosis.witness import standby_note
 from totemd.errors import printable
 from totemd.naming import mention, say

@@ -27,7 +27,7 @@ _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
 _RUN: Final = Struct("<B8sQQQ")
 _PROGRESS: Final = Struct("<QQ")
 _EXTENDED: Final = 1
-"""The first byte of the fields that earlier releases ignore, at the end of credentials and of a ruling."""
+"""The first byte of the optional fields at the end of credentials and of a ruling."""
 _RULING: Final = Struct("<16s16sBH")
 
 
@@ -61,7 +61,7 @@ class Run:
     stored_ring_seq: int = 0
     """The ring number that the daemon found on its disk. All its rings have higher numbers."""
     progress: Progress | None = None
-    """None from release 0.3.0."""
+    """None if the sender has omitted it."""
 
 
 @record
@@ -80,7 +80,7 @@ class Credentials:
     config_digest: bytes
     features: int
     run: Run | None = None
-    """None outside a managed cluster, and from earlier releases."""
+    """None outside a managed cluster."""
 
 
 @record

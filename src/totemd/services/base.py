@@ -24,13 +24,12 @@ class ServiceId(IntEnum):
     QUORUM = 3
     PLOAD = 4
     VOTEQUORUM = 5
-    # Releases have shown 40 as the id of a further service.
     QUESTIONS = 31
     CHANGES = 32
     NODELISTS = SERVICE_NODELISTS
     TRIALS = 34
     HISTORY = 35
-    VERSIONS = 36
+    # Release 0.6 sends messages with the id 36. They are ignored, like those of any unknown service.
     API_TOKENS = 37
     WITNESS = 38
     RECORDS = 39
@@ -179,12 +178,3 @@ class Service(MessageHandler, Protocol):
     @property
     def message_kinds(self) -> int:
         """The number of message types that this service defines. Their function ids start at 0."""
-
-
-class ServiceMaker(Protocol):
-    """A factory for a service, usually the service's class. Its only argument is the node that will run the service."""
-
-    @property
-    def name(self) -> str: ...
-
-    def __call__(self, host: Host, /) -> Service: ...

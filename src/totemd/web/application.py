@@ -27,8 +27,7 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without_daemon
-from totemd.diagnosis.names import event_text, node_label, node_list, with_names
-from totemd.diagnosis.older import author
+from totemd.diagnosis.names import author, event_text, node_label, node_list, with_names
 from totemd.errors import printable
 from totemd.host.paths import find_paths
 from totemd.naming import Phrase, abbreviated

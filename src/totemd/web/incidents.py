@@ -4,11 +4,10 @@ from collections.abc import Hashable, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent, Node
-from totemd.diagnosis.changes import JUST_BEFORE_S, changed_services
+from totemd.diagnosis.changes import JUST_BEFORE_S, changed_services, service_of
 from totemd.diagnosis.hindsight import Revision, revised_sentences
 from totemd.diagnosis.incidents import joined_in, left_in
 from totemd.diagnosis.names import event_text
-from totemd.diagnosis.older import service_of
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event import CHANGE_KINDS, SERVICE_KINDS

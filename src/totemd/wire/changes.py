@@ -30,12 +30,9 @@ VERSION_LIMIT: Final = 1 << 62
 FLAG_CONFIRMED: Final = 1
 FLAG_REVERTED: Final = 2
 FLAG_FIRM: Final = 4
-FLAG_UNDERSTANDS_UNABLE: Final = 8
-"""The flag by which a node says that it understands the reply "cannot store this configuration change" (UNABLE).
-
-Nodes set it in their `State` message during synchronization. UNABLE is sent only if all members have set it.
-"""
-FLAG_SUPPORTS_WITNESS: Final = 16
+# Release 0.6 reads this; it goes with the next release.
+FLAGS_IMPLIED: Final = 8 | 16
+"""The flags for what every totemd supports: UNABLE, and a witness."""
 
 
 class ChangesFunction(IntEnum):
@@ -49,8 +46,6 @@ class ChangesFunction(IntEnum):
     COMMIT = 5
     WITHDRAW = 6
     CONFIRM = 7
-    CHECK = 8
-    CHECKED = 9
     REVERT = 10
     UNABLE = 11
 
@@ -172,27 +167,8 @@ class Revert:
     ident: bytes
 
 
-@record
-class Check:
-    """Asks the members whether they would accept `data` as corosync.conf. `ident` matches replies to the request."""
-
-    ring: RingId
-    ident: bytes
-    data: bytes
-
-
-@record
-class Checked:
-    """The reply to a request to validate a configuration text (`Check`). An empty reason means that the text is
-    acceptable."""
-
-    ring: RingId
-    ident: bytes
-    reason: str
-
-
 ChangesMessage: TypeAlias = (
-    State | Record | Propose | Prepared | Rejected | Unable | Commit | Withdraw | Confirm | Check | Checked | Revert
+    State | Record | Propose | Prepared | Rejected | Unable | Commit | Withdraw | Confirm | Revert
 )
 
 _STATE: Final = Struct("<IQQ16s16sIQQIQ16sI")
@@ -201,8 +177,6 @@ _NUMBER_TEXT: Final = Struct("<IQIH")
 _UNABLE: Final = Struct("<IQIIH")
 _CONFIRM: Final = Struct("<IQQ16s")
 _DATA: Final = Struct("<IQI")
-_CHECK: Final = Struct("<IQ16sI")
-_CHECKED: Final = Struct("<IQ16sH")
 
 
 def encode_changes(message: ChangesMessage) -> bytes:
@@ -240,12 +214,6 @@ def _encode(message: ChangesMessage) -> tuple[ChangesFunction, bytes]:
         case Confirm() | Revert():
             function = ChangesFunction.CONFIRM if isinstance(message, Confirm) else ChangesFunction.REVERT
             return function, _CONFIRM.pack(*ring, message.version, message.ident)
-        case Check():
-            data = _sized(message.data, DATA_MAX)
-            return ChangesFunction.CHECK, _CHECK.pack(*ring, message.ident, len(data)) + data
-        case Checked():
-            text = _sized(message.reason.encode(), REASON_MAX)
-            return ChangesFunction.CHECKED, _CHECKED.pack(*ring, message.ident, len(text)) + text
 
 
 def _sized(data: bytes, size_max: int) -> bytes:
@@ -282,12 +250,6 @@ def decode_changes(function: int, message: bytes) -> ChangesMessage:
         case ChangesFunction.CONFIRM | ChangesFunction.REVERT:
             rep, seq, version, ident = reader.take(_CONFIRM)
             return (Confirm if function == ChangesFunction.CONFIRM else Revert)(RingId(rep, seq), version, ident)
-        case ChangesFunction.CHECK:
-            rep, seq, ident, size = reader.take(_CHECK)
-            return Check(RingId(rep, seq), ident, reader.data(size, DATA_MAX))
-        case ChangesFunction.CHECKED:
-            rep, seq, ident, size = reader.take(_CHECKED)
-            return Checked(RingId(rep, seq), ident, reader.text(size))
         case _:
             raise BadPacket(
                 "changes unknown function", text=f"a configuration replication message has the unknown type {function}"

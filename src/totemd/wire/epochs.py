@@ -130,7 +130,7 @@ def range_warning(before: int, after: int, time_ns: int) -> str:
         return ""
     return (
         f"a recovery has used up {years} years' worth of fencing tokens. "
-        "Check the clocks of the nodes and of the witness, and upgrade any that run an older release"
+        "Check the clocks of the nodes and of the witness"
     )
 
 

@@ -123,7 +123,7 @@ class WitnessRecord:
     files_alone: bool = False
     """Whether the node that has the witness's vote may have accepted file writes without the other node."""
     daemon: bytes = b""
-    """The id of the daemon that has got the vote; empty if there is no holder, or it runs an earlier release."""
+    """The id of the daemon that has got the vote; empty if there is no holder, or the stored record names none."""
     removed: tuple[bytes, ...] = ()
     """The public keys of removed nodes, newest first."""
     nodes_since: int = 0
@@ -188,7 +188,7 @@ class Request:
     reserve_ms: int = 0
     """For how long the witness is to keep a free vote from a node with a lower stake."""
     yields: bool = False
-    """Whether this claim may be deferred. Earlier releases do not know that result."""
+    """Whether this claim may be deferred."""
 
     def encode(self) -> bytes:
         """Serialize the request."""
@@ -212,9 +212,9 @@ class Request:
             *daemons,
             removed=fields.blob(0, KEY_SIZE),
             removed_in=fields.number(),
-            stake=fields.optional_number(),
-            reserve_ms=fields.optional_number(),
-            yields=fields.optional_flag(),
+            stake=fields.number(),
+            reserve_ms=fields.number(),
+            yields=fields.flag(),
         )
 
 
@@ -232,9 +232,9 @@ class Reply:
     reserved: bytes = b""
     """The bytes with which the id of a daemon must begin if it is to act for the holder."""
     version: bytes = b""
-    """The witness's version of totemd; empty before release 0.5."""
+    """The witness's version of totemd."""
     sees_peer: bool = False
-    """Whether the other node's daemon is in contact with the witness; False before release 0.5."""
+    """Whether the other node's daemon is in contact with the witness."""
 
     def encode(self) -> bytes:
         """Serialize the reply."""
@@ -250,7 +250,7 @@ class Reply:
         if not fields.enter_added():
             return Reply(serial, result, state)
         reserved = fields.blob(0, HOST_SIZE, DAEMON_SIZE)
-        return Reply(serial, result, state, reserved, fields.optional_blob(), fields.optional_flag())
+        return Reply(serial, result, state, reserved, fields.blob(), fields.flag())
 
 
 @record
@@ -299,7 +299,7 @@ class PeerState:
     holds: bool
     """Whether the sender counts the witness's vote."""
     daemon: bytes = b""
-    """The id of the sender's daemon; empty from earlier releases."""
+    """The id of the sender's daemon."""
 
     def encode(self) -> bytes:
         """Serialize the message, without the service header."""
@@ -372,7 +372,7 @@ def _pack(*fields: object) -> bytes:
 
 
 def _added(*fields: object) -> list[object]:
-    """Return the element that holds the fields which earlier releases lack; none if all of them are empty."""
+    """Return the element that holds the optional fields; none if all of them are empty."""
     return [[_ADDED, *fields]] if any(fields) else []
 
 
@@ -398,7 +398,7 @@ class _Fields:
         return next(self._rest, None) == marker
 
     def enter_added(self) -> bool:
-        """Continue with the fields that earlier releases lack. Return False if there are none."""
+        """Continue with the optional fields. Return False if there are none."""
         added = next(self._rest, None)
         if not isinstance(added, list) or added[:1] != [_ADDED]:
             return False
@@ -430,17 +430,6 @@ class _Fields:
             lengths = " or ".join([str(size) for size in sizes]) or "any number of"
             raise self.invalid(f"expected a key, id or other binary field of {lengths} bytes, found {found}")
         return value
-
-    def optional_blob(self) -> bytes:
-        value = next(self._rest, None)
-        return value if isinstance(value, bytes) else b""
-
-    def optional_number(self) -> int:
-        value = next(self._rest, None)
-        return value if type(value) is int and value > 0 else 0
-
-    def optional_flag(self) -> bool:
-        return next(self._rest, None) is True
 
     def nodes(self, most: int = 2) -> tuple[bytes, ...]:
         keys = next(self._rest, None)

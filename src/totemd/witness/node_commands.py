@@ -51,7 +51,6 @@ def status(arguments: Namespace) -> int:
 def takeover(arguments: Namespace) -> int:
     """Run `totemctl cluster witness takeover`."""
     with local_session(arguments) as session:
-        session.require_recent_daemon("a witness")
         if not arguments.yes and not ask_yes_no(f"{TAKEOVER_RISK}\nTake over? [y/N] "):
             hint = "To take over, repeat the command with --yes"
             raise CommandError(f"the takeover was not confirmed. {TAKEOVER_RISK} {hint}")

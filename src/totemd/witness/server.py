@@ -116,10 +116,8 @@ class Server:
             try:
                 reply = self._storage.answer(login.public_key, login.name, request, connection)
             except MachineError as error:
-                # A node of release 0.2.0 sends no daemon id, and would call this message invalid.
-                if request.daemon:
-                    with suppress(OSError):
-                        connection.socket.sendall(framed(self._storage.fault(error).encode()))
+                with suppress(OSError):
+                    connection.socket.sendall(framed(self._storage.fault(error).encode()))
                 raise
             if reply.record is None or reply.result.refuses_sender:
                 # Anyone can get this far with a key of their own, and a copy must not displace the node's connection.

@@ -17,7 +17,6 @@ from descriptors import leaked_since, open_descriptors
 from totemd.daemon.clients import native as clients
 from totemd.daemon.clients.native import Clients, connections_max
 from totemd.errors import MachineError
-from totemd.host import listener
 from totemd.host.listener import Listener
 from totemd.ipc.native import backlog
 from totemd.ipc.native.frames import REPLY_BOUNDS, Frame, FrameDecoder, encode_frame
@@ -451,8 +450,7 @@ def locked(directory: Path) -> Iterator[None]:
     os.close(descriptor)
 
 
-def test_an_unprivileged_lock_cannot_block_daemon_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listener, "STARTING_S", 0.05)
+def test_an_unprivileged_lock_cannot_block_daemon_startup(tmp_path: Path) -> None:
     path = tmp_path / "totemd.sock"
     stale_socket(path)
     with locked(tmp_path), closing(Listener(path)):
@@ -460,18 +458,6 @@ def test_an_unprivileged_lock_cannot_block_daemon_startup(tmp_path: Path, monkey
         assert (tmp_path / "totemd.sock.lock").stat().st_mode & 0o777 == 0o600
         with pytest.raises(MachineError, match="another totemd serves"):
             Listener(path)
-
-
-def test_directory_lock_of_older_daemons_is_honoured_both_ways(tmp_path: Path) -> None:
-    path = tmp_path / "totemd.sock"
-    with locked(tmp_path), socket.socket(socket.AF_UNIX) as earlier:
-        earlier.bind(str(path))
-        earlier.listen(0)
-        for _ in range(3):
-            with pytest.raises(MachineError, match="another totemd serves"):
-                Listener(path)
-    with closing(Listener(path)), pytest.raises(BlockingIOError), locked(tmp_path):
-        pass
 
 
 def not_a_socket(path: Path) -> None:

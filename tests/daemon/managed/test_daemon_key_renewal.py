@@ -20,7 +20,6 @@ from totemd.managed.editing.nodelist import remove_node
 from totemd.managed.identity import new_identity
 from totemd.managed.key_renewal import RENEWAL_TITLE, check_former_hosts, participants, with_keys_of, with_public_keys
 from totemd.record import replace
-from totemd.releases import ClusterVersion, ProgramVersion
 from totemd.services.changes.api import Outcome
 from totemd.services.questions.topics import Answer
 from totemd_lab.loopback import LoopbackCluster
@@ -40,7 +39,7 @@ def parsed(text):
 class Member:
     """Node 1 of four. Node 4 is absent, and node 3 fails at the step `fails_at`."""
 
-    def __init__(self, text, directory, fails_at=None, version="0.5.0"):
+    def __init__(self, text, directory, fails_at=None):
         store_identity(directory, new_identity(os.urandom))
         self.identity = OwnIdentity(directory)
         self.steps = []
@@ -48,7 +47,6 @@ class Member:
         self.is_writing = False
         node = self.node = Mock(configuration=parsed(text), witness=None)
         node.quorum.membership.members = (1, 2, 3)
-        node.cluster_version = lambda: ClusterVersion.of([ProgramVersion(2, "n2", "totemd", version, True)])
         node.changes = Mock(obstacle=str, current=lambda: SimpleNamespace(version=7, text=text), stored_version=7)
         node.changes.history.return_value = []
         node.envelope.keys.accepts_several.return_value = False
@@ -102,13 +100,6 @@ def test_an_absent_node_loses_its_key_too(text, tmp_path):
     assert trio.run(member.renewal.renew, ["4"], "root").accepted
     assert member.proposed.node(2).public_key == bytes([2]) * 32
     assert member.proposed.node(4).public_key != parsed(text).node(4).public_key
-
-
-def test_refused_beside_the_previous_release(text, tmp_path):
-    member = Member(text, tmp_path, version="0.4.0")
-    with pytest.raises(ServiceError, match=r"held at 0\.4"):
-        trio.run(member.renewal.renew, ["4"], "root")
-    assert not member.steps
 
 
 @pytest.mark.parametrize("obstacle", ["", "writing", "pending", "overlap", "later version", "later renewal"])

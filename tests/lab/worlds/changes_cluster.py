@@ -1,6 +1,7 @@
 """The "changes" service on several nodes, with in-memory ordering and disks that can stall or be lost."""
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 from totemd.config import load
 from totemd.config.model import Configuration
@@ -9,10 +10,13 @@ from totemd.errors import ConfigError
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.text import digest
+from totemd.services.base import ServiceId
 from totemd.services.changes import Outcome, ReplicatedConfiguration
 from totemd.services.changes.ledger import WriteOrder
 from totemd.services.changes.majorities import lacks_own_majority, voting_rights
+from totemd.services.questions.service import Questions
 from totemd.totem.causes import Cause
+from totemd.wire.service import decode_service_header
 from totemd.wire.votequorum import DEVICE_NODEID
 from worlds.service_cluster import ClusterNode, FakeHost, ServiceCluster
 
@@ -158,6 +162,27 @@ class FakeEnvironment:
         return busy
 
 
+class ChangesWithQuestions(ReplicatedConfiguration):
+    """The service together with the questions of its dry runs, because a `ServiceCluster` runs only one service."""
+
+    def __init__(self, host, environment, stored, configuration):
+        self.questions = Questions(host, SimpleNamespace(has=lambda nodeid, capability: True))
+        super().__init__(host, environment, stored, configuration, self.questions)
+
+    def membership_changed(self, change):
+        self.questions.membership_changed(change)
+
+    def retry_pending(self):
+        self.questions.retry_pending()
+        return super().retry_pending()
+
+    def receive(self, function, sender, message):
+        if decode_service_header(message).service == ServiceId.QUESTIONS:
+            self.questions.receive(function, sender, message)
+        else:
+            super().receive(function, sender, message)
+
+
 class ChangesCluster:
     """A simulated cluster with the nodes and votes given in `votes`."""
 
@@ -183,7 +208,7 @@ class ChangesCluster:
         assert isinstance(meaning, Configuration), meaning
         environment.active = meaning
         environment.in_force = [meaning.config_version]
-        environment.service = ReplicatedConfiguration(host, environment, disk.files, meaning)
+        environment.service = ChangesWithQuestions(host, environment, disk.files, meaning)
         self.environment[nodeid] = environment
         return environment.service
 

@@ -28,7 +28,7 @@ from totemd.managed.join.joiner import (
     SponsorAction,
     Store,
 )
-from totemd.managed.join.messages import Hello, Prove, Report, Reservation, decode, encode
+from totemd.managed.join.messages import NEWEST, Hello, Prove, Report, Reservation, decode, encode
 from totemd.managed.join.probe import ANSWER_PROOF_SIZE, ASK_UNICAST, ProbeOrder, Proofs, targets
 from totemd.managed.join.replacement import ReplacedHost, plan_replacement
 from totemd.managed.join.sponsor import Sponsor
@@ -88,7 +88,7 @@ def report_of(number: int) -> Report:
 def hello_of(number: int, ticket: Ticket) -> Hello:
     """Return the hello message of node `number`."""
     node = listed(number)
-    return Hello(1, ticket.secret, "sea", node.name, node.uuid, node.public_key, node.address, 1, None, 2)
+    return Hello(1, ticket.secret, "sea", node.name, node.uuid, node.public_key, node.address, 1, None, NEWEST)
 
 
 def introduce(sponsor: Sponsor, hello: Hello, who: Identity) -> list[SponsorAction]:

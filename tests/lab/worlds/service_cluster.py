@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Generic, Protocol, TypeVar
 
 from totemd.ids import NO_RING, NodeId, RingId
-from totemd.services.base import Service
+from totemd.services.base import Service, ServiceId
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
 from totemd.wire.groups import Buffer
@@ -224,7 +224,7 @@ class ServiceCluster(Generic[S]):
         for nodeid in sorted(sender.members if among is None else sender.members & frozenset(among)):
             node = self.nodes[nodeid]
             if node.ring == sender.ring:
-                assert header.service == node.service.service_id
+                assert header.service in (node.service.service_id, ServiceId.QUESTIONS)
                 node.service.receive(header.function, sender.nodeid, message)
 
     def _try_activate(self, node: ClusterNode[S]) -> bool:

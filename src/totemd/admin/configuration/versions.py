@@ -11,11 +11,9 @@ from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry, decode_outcome
 from totemd.client.errors import Refused
-from totemd.client.versions import cluster_version
 from totemd.config.parser import parse, value_of
 from totemd.errors import ConfigError
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, TEXT_MAX_BYTES, VERSION_MAX, WHAT_MAX
-from totemd.managed.key_renewal import KEY_RENEWAL
 from totemd.managed.text import difference, digest
 from totemd.record import record, replace
 from totemd.redaction import without_secrets
@@ -229,8 +227,6 @@ def rotate_key(
         if without or forget_removed:
             raise CommandError("--without and --forget-removed need --node-keys", "usage")
         return proposals.propose(session, requests.config_rotate_key())
-    if refusal := cluster_version(session.daemon).refusal(KEY_RENEWAL):
-        raise CommandError(refusal, "not_supported")
     arguments = {"without": without, "forget_removed": forget_removed}
     change = proposals.propose(session, requests.Request("config_renew_keys", arguments, decode_outcome))
     session.progress("The members have new keys, and have erased the old ones. All tickets are revoked.")

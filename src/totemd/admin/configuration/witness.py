@@ -48,7 +48,6 @@ class RemovedWitness:
 @operation(Declaration("Witness", "cluster witness status", route="GET /witness", right="status"))
 def get_witness(session: Session) -> WitnessReport:
     """Get the witness's address and state, and the node that holds its vote."""
-    session.require_recent_daemon("a witness")
     return WitnessReport(session.daemon.status().witness)
 
 
@@ -64,7 +63,6 @@ def get_witness(session: Session) -> WitnessReport:
 )
 def remove_witness(session: Session, timeout: Timeout = 60.0) -> RemovedWitness:
     """Remove the witness from the configuration. Both nodes must be running; the witness may be down."""
-    session.require_recent_daemon("a witness")
     session.progress(f"removing the witness from the configuration, waiting up to {timeout:g} s")
     found = session.ask(requests.cluster_remove_witness(), timeout)
     advice = (

@@ -66,7 +66,7 @@ def download_report(session: Session, config: Annotated[str, Field("File", local
 def daemon_data(client: BlockingClient) -> dict[str, object]:
     """Query the daemon for the diagnostic archive, and return a map from file name to data.
 
-    There is one file each for the status, nodes, counters, recent token activity, event history and cmap. If an older
+    There is one file each for the status, nodes, counters, recent token activity, event history and cmap. If the
     daemon rejects a query, the file holds the error instead.
     """
     asked: Mapping[str, Callable[[], object]] = {

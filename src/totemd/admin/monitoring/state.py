@@ -8,10 +8,10 @@ from typing import Final
 from totemd.admin.secrets import masked_event
 from totemd.admin.service_units import FILES_UNIT, REPLACING_FILE, is_masked
 from totemd.client.blocking import BlockingClient, connect
-from totemd.client.errors import CannotConnect, Refused, TotemdClientError
+from totemd.client.errors import CannotConnect, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import TOTEMD, socket_path
-from totemd.client.records import HistoryEvent, Status
+from totemd.client.records import Status
 from totemd.diagnosis.finding import Finding, found, unknown
 from totemd.diagnosis.health.measure import TIMEOUT_S, measure
 from totemd.diagnosis.health.model import Measured
@@ -83,11 +83,7 @@ def quick_results(
 def _measure(
     client: BlockingClient, status: Status, socket: str | None, timeout_s: float, *, probe: bool, routine: bool = False
 ) -> Measured:
-    try:
-        events: tuple[HistoryEvent, ...] = tuple(map(masked_event, client.history(limit=EVENTS)))
-    except Refused:
-        # An older daemon does not support the history request.
-        events = ()
+    events = tuple(map(masked_event, client.history(limit=EVENTS)))
     store = store_socket(socket)
     return measure(
         status,

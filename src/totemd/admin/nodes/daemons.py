@@ -136,12 +136,10 @@ def readmit_node(session: Session, node: NodeName) -> Readmission:
     try:
         session.daemon.readmit(found.nodeid)
     except Refused as refusal:
-        text = {
-            "not_exist": f"{label} is not quarantined; run `totemctl why` to see why it is not in the ring",
-            "bad_request": "cannot readmit the node: the running daemon is an older totemd, "
-            "which never quarantines nodes",
-        }
-        raise CommandError(text.get(refusal.code, str(refusal)), refusal.code) from None
+        text = str(refusal)
+        if refusal.code == "not_exist":
+            text = f"{label} is not quarantined; run `totemctl why` to see why it is not in the ring"
+        raise CommandError(text, refusal.code) from None
     return Readmission(found.nodeid, found.name)
 
 
@@ -293,15 +291,7 @@ def reload(session: Session, local: Annotated[bool, Field("Only this node")] = F
         )
         there = decode(ConfigurationInForce, session.ask(session.on(node, request), ANSWER_S))
         return Reloaded({}, (), there.after_restart, there.all_at_once)
-    try:
-        others = session.daemon.reload(local=local or node is not None)
-    except Refused as refusal:
-        if refusal.code != "bad_request":
-            raise
-        raise CommandError(
-            "the running daemon is an older version that can only reload together with all nodes: "
-            "run totemctl reload without --local, or restart the daemon"
-        ) from None
+    others = session.daemon.reload(local=local or node is not None)
     status = session.daemon.status()
     if status.failure_timeout is not None and status.failure_timeout.pending:
         session.warn("the new failure timeout is not in force yet. To see which timeout the ring uses: totemctl status")

@@ -175,7 +175,6 @@ def set_node(
             session.warn(warning)
             if not confirm():
                 raise CommandError("the votes were not changed")
-    session.require_recent_daemon("`node set`")
     session.progress(f"checking and applying the change, waiting up to {timeout_s:g} s")
     request = requests.cluster_set_node(node, address=address, link=link or 0, name=name, votes=votes, force=force)
     return decode(NodeSettings, session.ask(request, timeout_s))

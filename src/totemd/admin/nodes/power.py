@@ -121,7 +121,7 @@ class _Order:
         idle = self.view.members
         if self.view.names:
             idle = idle.difference(self.view.present.values())
-        # In a cluster without services, this starts the runners. The order then keeps them. An older daemon refuses.
+        # In a cluster without services, this starts the runners. The order then keeps them. A daemon may refuse.
         with suppress(Refused):
             if idle:
                 start_runners(self._access, idle, POLL_S)

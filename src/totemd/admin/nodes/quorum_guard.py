@@ -81,8 +81,7 @@ def _intend(session: Session, nodeid: NodeId, *, force: bool, removal: bool = Fa
                 time.sleep(POLL_S)
             elif code == "access":
                 raise
-            elif not must_know or code == "bad_request":
-                # A daemon of an older release cannot tell.
+            elif not must_know:
                 return _Verdict()
             else:
                 raise CommandError(f"the node was not stopped, as its effect on quorum is unknown: {error}") from None

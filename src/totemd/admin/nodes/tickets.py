@@ -9,17 +9,14 @@ from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client._decoding import decode, decode_list
 from totemd.client.records import as_map
-from totemd.client.versions import cluster_version
 from totemd.ids import NodeId
 from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX, VOTES_MAX
 from totemd.managed.join.issued_tickets import ALL
 from totemd.naming import in_ranges
 from totemd.record import record, replace
-from totemd.releases import Feature, Release
 
 TIMEOUT_S: Final = 30.0
 
-_REVOCATION_LATER: Final = Feature("revoking the tickets of absent nodes", Release(0, 5))
 
 Lifetime = Annotated[int, Field("Seconds until the ticket expires", 1, TICKET_TTL_MAX_S)]
 
@@ -99,12 +96,9 @@ def invite(
             raise CommandError(
                 "--node-name, --votes and --uses apply to nodes and cannot be combined with --witness", "usage"
             )
-        session.require_recent_daemon("a witness")
         request = requests.cluster_invite_witness(ttl_s)
-    elif uses > 1:
-        if node_name is not None:
-            raise CommandError(f"--node-name cannot be combined with --uses {uses}: node names are unique", "usage")
-        session.require_recent_daemon("--uses")
+    elif uses > 1 and node_name is not None:
+        raise CommandError(f"--node-name cannot be combined with --uses {uses}: node names are unique", "usage")
     return decode(NewTicket, session.ask(session.on(node, request), TIMEOUT_S))
 
 
@@ -120,7 +114,6 @@ def invite(
 )
 def replace_node(session: Session, node: NodeName, ttl_s: Lifetime = 600) -> ReplacementTicket:
     """Create a ticket with which a new host takes over the name, id and votes of a dead node."""
-    session.require_recent_daemon("--replace")
     ticket = decode(ReplacementTicket, session.ask(requests.cluster_invite_replacement(node, ttl_s), TIMEOUT_S))
     replica_setup.warn_about_replacement(session)
     return ticket
@@ -189,8 +182,6 @@ def _revoke_anywhere(session: Session, ident: str) -> tuple[TicketState, ...]:
 
 def _revoke_later(session: Session, ident: str, silent: str) -> str:
     """Leave a revocation with the members for the `silent` nodes, and say what becomes of it."""
-    if not cluster_version(session.daemon).has(_REVOCATION_LATER):
-        return f"{silent} did not answer, and not all nodes run release 0.5: repeat this command there"
     session.ask(requests.Request("cluster_revoke_later", {"ticket": ident}, as_map), TIMEOUT_S)
     return f"{silent} did not answer, and will apply the revocation on returning"
 

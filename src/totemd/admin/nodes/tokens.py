@@ -7,18 +7,14 @@ from totemd.admin.session import Session
 from totemd.client.api_tokens import ApiToken, has_expired, token_list, token_revoke
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
 from totemd.client.requests import Request
-from totemd.client.versions import cluster_version
 from totemd.ids import NodeId
 from totemd.limits import API_TOKEN_TTL_MAX_S
 from totemd.naming import in_ranges
 from totemd.record import record
-from totemd.releases import Feature, Release, is_too_old
 
 LOCAL: Final = (
     Declaration("Log in to the web UI", "web login", local="It derives a browser's rights from the user of this host."),
 )
-
-_ONCALL: Final = Feature("the role oncall", Release(0, 4))
 
 
 @record
@@ -68,8 +64,6 @@ def create_token(
 ) -> NewToken:
     """Create an API token that is valid on every node. Its secret is shown only once."""
     secret = session.daemon.token_create(name, role, ttl_s)
-    if role == "oncall" and (refusal := cluster_version(session.daemon).refusal(_ONCALL)):
-        session.warn(f"not all nodes accept token {name}, because {refusal}")
     creator = session.identity
     if creator and creator.expires and not creator.session:
         tokens = session.daemon.token_list()
@@ -106,7 +100,6 @@ def revoke_token(
     request = token_revoke(name)
     revocation = Revocation(name, absent, remaining=created)
     if descendants:
-        session.require_recent_daemon("--descendants")
         request = Request("token_revoke", {"name": name, "descendants": True}, request.decode)
         revocation = Revocation(name, absent, also_revoked=created)
     try:
@@ -130,8 +123,6 @@ def revoke_token(
 
 
 def _valid_descendants(session: Session, name: str) -> tuple[str, ...]:
-    if is_too_old(session.daemon.welcome.version):
-        return ()
     tokens = session.daemon.call(Request("token_list", {"descendants_of": name}, token_list().decode))
     return tuple(token.name for token in tokens if token.state == "valid" and token.name != name)
 

@@ -12,8 +12,7 @@ from totemd.admin.configuration import versions
 from totemd.admin.configuration.proposals import Change
 from totemd.admin.configuration.text import read_text
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
-from totemd.diagnosis.names import names_of, with_names
-from totemd.diagnosis.older import author
+from totemd.diagnosis.names import author, names_of, with_names
 from totemd.errors import printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory

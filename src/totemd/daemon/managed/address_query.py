@@ -55,7 +55,6 @@ class AddressQuery:
         """The source address of each peer's packets. It may differ from the one in this node's outdated nodelist."""
         self._hello_at = 0.0
         self._download = CatchUp(self, cluster_id=cluster_id, nodeid=nodeid, identity=identity, random_bytes=os.urandom)
-        # With version 0, older releases also keep this node out of the ring.
         shown = Admission(configuration, cluster_id).credentials()
         shown = replace(shown, config_version=0, features=shown.features | ASKS_FOR_ADDRESS)
         self._seal = seal_maker(settings, read_keys(Path(settings.keyfile))[0])(

@@ -413,7 +413,6 @@ class ClusterFront:
         `order` holds the instructions for the host's network test, including which members to contact. Each of those
         members sends its secret values to `address`, in reply to the host's test packets.
         """
-        # Members whose totemd is too old to send such a secret are skipped.
         of_order = (
             secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
         )

@@ -119,7 +119,7 @@ class Invitations:
                 self._notify()
 
     async def keep_saved(self) -> None:
-        """Store such revocations, until cancelled. Release 0.4 would not derive them again at its start."""
+        """Store such revocations, until cancelled."""
         while True:
             await self._unsaved.wait()
             self._unsaved = trio.Event()

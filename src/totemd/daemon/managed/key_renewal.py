@@ -13,13 +13,12 @@ import trio
 
 from totemd.daemon.managed.own_identity import OwnIdentity
 from totemd.daemon.managed.proposals import Proposer
-from totemd.errors import Code, MachineError, OperatorError, ServiceError
+from totemd.errors import Code, MachineError, OperatorError
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.identity import new_identity
 from totemd.managed.key_renewal import (
-    KEY_RENEWAL,
     RENEWAL_TITLE,
     check_former_hosts,
     check_no_witness,
@@ -86,7 +85,7 @@ class KeyRenewal:
             while True:
                 self._changed = trio.Event()
                 try:
-                    # Release 0.4 reads only the first key of the file.
+                    # The file records which of its keys is in use by putting that one first.
                     await self._identity.store()
                 except Exception as error:
                     _raise_if_unexpected(error)
@@ -133,10 +132,6 @@ class KeyRenewal:
         return outcome
 
     def _participants(self, without: Sequence[str]) -> set[NodeId]:
-        cluster = self._node.cluster_version()
-        assert cluster is not None, "a managed node keeps the table of versions"
-        if refusal := cluster.refusal(KEY_RENEWAL):
-            raise ServiceError(Code.NOT_SUPPORTED, refusal)
         return participants(self._node.configuration, self._node.quorum.membership.members, without)
 
     async def _ask(self, step: Step, nodes: Collection[NodeId], version: int) -> dict[NodeId, bytes]:

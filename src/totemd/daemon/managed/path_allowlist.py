@@ -5,6 +5,7 @@ files must therefore be below /var/log, and the state directory cannot change. P
 first became a member count as its own administrator's choice and stay allowed.
 """
 
+import os
 from dataclasses import replace
 from os.path import realpath
 from pathlib import Path
@@ -46,7 +47,7 @@ class PathAllowlist:
         self._file = state_dir / ALLOWLIST_FILE
         stored = read_file(self._file, _SIZE_MAX)
         # None until `open` records the list, at the node's first start in the cluster.
-        self._allowed: list[str] | None = None if stored is None else stored.decode("utf-8", "replace").split("\n")
+        self._allowed: list[str] | None = None if stored is None else os.fsdecode(stored).split("\n")
         """The log file paths outside /var/log that the cluster's configuration may use on this host."""
         self._state_dir: str | None = None
 
@@ -60,7 +61,7 @@ class PathAllowlist:
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:
             self._allowed = [path for path in log_files(configuration) if not is_below_log_directory(path)]
-            replace_file(self._file, "\n".join(self._allowed).encode())
+            replace_file(self._file, os.fsencode("\n".join(self._allowed)))
 
     def objections(self, configuration: Configuration) -> list[str]:
         """Check the log files and state directory of a proposed configuration. Return one error per forbidden path."""

@@ -21,7 +21,7 @@ from totemd.node import Node
 from totemd.wire.witness import WitnessRecord
 
 _ENROLLED: Final = "became the witness"
-"""Part of the stored tickets' format, which all releases share. Never reword it."""
+"""Part of the stored tickets' format. Never reword it."""
 _NEW_TICKET: Final = "create a new ticket with `totemctl cluster invite --witness` on a cluster node"
 
 

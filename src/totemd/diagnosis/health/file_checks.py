@@ -8,7 +8,6 @@ from totemd.client.records import sees_peer
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, Outcome, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.model import Measured, StoreStatus
-from totemd.diagnosis.older import unwritable_database
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
 from totemd.files.core.survey_results import StoreReport
@@ -110,7 +109,7 @@ def writable(state: Measured) -> Finding:
         return without_store(state)
     if store.reason == "no_store" and any(not each.local and not each.version for each in state.status.members):
         # Automatic initialization needs a store on every node, and a corosync node has none.
-        text = "the shared files are not initialized automatically while some members run corosync or an older totemd"
+        text = "the shared files are not initialized automatically while some members run corosync"
         return not_applicable(text)
     if (accepted := accepts_writes(store, state)).failed:
         return accepted
@@ -151,8 +150,9 @@ def disks(store: StoreStatus) -> list[Finding]:
 def _disk_fault(report: StoreReport) -> Finding | None:
     who = (report.nodeid,)
     if report.disk_error:
-        directory = unwritable_database(report.disk_error, report.disk_fault, report.directory)
-        immutable = found("step.immutable_replica", who, directory=directory) if directory else None
+        # To SQLite, an immutable file is an I/O error.
+        may_be_immutable = report.directory and report.disk_fault in ("io_error", "unwritable")
+        immutable = found("step.immutable_replica", who, directory=report.directory) if may_be_immutable else None
         return found("files_disk.error", who, error=report.disk_error, immutable=immutable)
     if f"files_disk.{report.disk_fault}" in RULES:
         return found(f"files_disk.{report.disk_fault}", who, path=printable(report.directory))

@@ -24,11 +24,8 @@ COPIES_ON_DISK: Final = 2
 def slow_clients(state: Measured) -> list[Finding]:
     """Check that the clients of all daemons read their events."""
     evidence = "no client keeps falling behind"
-    reporting = {nodeid for nodeid, host in state.host_facts.items() if host.slow_clients is not None}
-    if len(reporting) < len(state.host_facts):
-        evidence += ", but daemons up to 0.5.0 name theirs only on their own node"
     results = of_hosts(_slow_clients_of, evidence)(state) if state.hosts else []
-    if state.status.nodeid in reporting:
+    if state.status.nodeid in state.host_facts:
         return results
     own = _own_slow_clients(state)
     if own.failed:
@@ -78,7 +75,7 @@ def _rewritten(file: RewrittenFile) -> Finding:
         "files_wear.hidden" if file.is_hidden else "files_wear",
         path=printable(file.path),
         owner=printable(file.owner),
-        author=printable(file.author) or "a client of an older store",
+        author=printable(file.author) or "an unnamed client",
         daily_gb=COPIES_ON_DISK * file.bytes_per_s * DAY_S / 1e9,
     )
 

@@ -59,7 +59,7 @@ def of_hosts(check: HostCheck, evidence: str) -> Callable[[Measured], list[Findi
 
     def condition(state: Measured) -> list[Finding]:
         if state.hosts == ():
-            return [not_applicable("the daemon is too old to report on the hosts")]
+            return [not_applicable("no member reports on its host")]
         known = state.host_facts
         if failures := [each for nodeid, facts in known.items() for each in check(state, nodeid, facts)]:
             return failures

@@ -5,16 +5,13 @@ from typing import Final
 
 from totemd.client.blocking import BlockingClient
 from totemd.client.records import HostReport
-from totemd.releases import is_too_old
 
 POLL_MIN_S: Final = 0.005
 POLL_MAX_S: Final = 0.1
 
 
 def current_hosts(client: BlockingClient, timeout_s: float, *, routine: bool = False) -> tuple[HostReport, ...]:
-    """Return the reports as soon as all are current, or as they are after `timeout_s`. An older daemon has none."""
-    if is_too_old(client.welcome.version):
-        return ()
+    """Return the reports as soon as all are current, or as they are after `timeout_s`."""
     deadline, pause_s = time.monotonic() + timeout_s, POLL_MIN_S
     while True:
         reports = client.hosts(routine=routine)

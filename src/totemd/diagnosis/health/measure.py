@@ -318,9 +318,8 @@ def _probe_store(files: Files, timeout_s: float) -> Finding | None:
 
 
 def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Finding:
-    applied = max(first.applied, first.version)
-    if first.committed >= applied or any(
-        decode(StoreStatus, files.status()).committed >= applied for _ in _polls(timeout_s)
+    if first.committed >= first.applied or any(
+        decode(StoreStatus, files.status()).committed >= first.applied for _ in _polls(timeout_s)
     ):
         return passed("earlier writes to the shared files are all committed (no test write was sent)")
     return _timed_out("a pending write was not committed", timeout_s)

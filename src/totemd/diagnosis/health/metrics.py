@@ -171,7 +171,7 @@ GAUGES: Final = (
     _of_store(
         "totemd_files_version",
         "version of the shared files on this node",
-        lambda store: max(store.applied, store.version),
+        lambda store: store.applied,
     ),
     _of_store(
         "totemd_files_committed_version", "latest committed version of the shared files", lambda store: store.committed

@@ -70,7 +70,7 @@ class StoreStatus:
     - "": the cluster has no witness.
     """
     applied: int = 0
-    """The version including uncommitted changes. Older stores report that as `version`."""
+    """The version including uncommitted changes."""
     exposes_secrets: bool = False
     """Whether there are secret files although the ring is unencrypted."""
     usage: FileUsage | None = None
@@ -119,7 +119,7 @@ class Measured:
     """The state of the highly available services. None if they are not in use, or could not be read."""
     services_error: str = ""
     hosts: tuple[HostReport, ...] | None = ()
-    """The members' reports on their hosts. Empty if the daemon is too old, and None if it could not be asked."""
+    """The members' reports on their hosts. None if the daemon could not be asked."""
     firewall: Shared | None = UNUSED
     """The firewall's entries in the shared files. None if they could not be read."""
     cut_off: "tuple[CutOff, ...]" = ()

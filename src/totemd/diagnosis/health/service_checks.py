@@ -1,12 +1,12 @@
 """The health checks of the highly available services. They evaluate collected data and do no I/O."""
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
-from totemd.diagnosis.older import unreachable_ports
 from totemd.ha.admin.requests import summary
 from totemd.ha.core.model.memory import format_mib
 from totemd.ha.core.model.warning_kinds import (
@@ -338,3 +338,9 @@ def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) ->
         standbys = tuple(node.nodeid for node in usable if node.nodeid != service.nodeid)
         involves = (standbys or (service.nodeid,)) if service.lack == "node" else ()
         yield found(code or "service_failover.no_takeover", reason=service.no_takeover, involves=involves)
+
+
+def unreachable_ports(text: str) -> list[int] | None:
+    """Return the ports that a runner's warning `unreachable` names."""
+    ports = re.search(r"TCP port (\d{1,5}(?:, \d{1,5})*)", text)
+    return [int(port) for port in ports[1].split(", ")] if ports else None

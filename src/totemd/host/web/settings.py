@@ -22,7 +22,6 @@ KEY: Final = reserved.WEB_KEY
 
 KEY_MARK: Final = reserved.SECRET_LABEL
 """The first line of KEY."""
-FEATURE: Final = reserved.WEB_FEATURE
 
 FLAG: Final = "web-enabled"
 """The file in the store's runtime directory that makes systemd start the web service."""

@@ -25,7 +25,6 @@ def not_managed(then: str) -> ServiceError:
 
     The message tells the user to edit the file on all nodes, and ends with the further instructions in `then`.
     """
-    # `totemctl --json cluster ...` prints this text, and the compatibility tests compare it with the released versions.
     return ServiceError(
         Code.NOT_SUPPORTED,
         "this cluster's configuration is kept by hand: it has no totem.cluster_id (totemctl cluster create makes a "

@@ -55,7 +55,7 @@ FEATURES: Final = (
     "token_announce",
     "note_service",
 )
-"""The optional protocol features that the daemon announces to each new client. Older daemons may lack them."""
+"""The optional protocol features that the daemon announces to each new client."""
 
 FRAMES_PER_TURN_MAX: Final = 256
 """Maximum requests of one client that are handled before other clients and the ring get their turn."""

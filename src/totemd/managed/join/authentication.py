@@ -90,8 +90,7 @@ class Prover:
 
     def open_keys(self, keys: bytes) -> bytes:
         """Decrypt and return the cluster keys that the admitting member has sent to this joining node."""
-        # A member with an early totemd version sends no challenge and does not encrypt the keys separately. Its `keys`
-        # are returned unchanged.
-        if self._member_key is None or not keys:
+        assert self._member_key is not None, "the challenge comes first"
+        if not keys:
             return keys
         return open_box(self._identity, self._member_key, keys, _KEYS_CONTEXT + self._binding)

@@ -3,7 +3,7 @@
 A ticket is a secret that lets a fixed number of nodes join the cluster, by default one. An aborted join does not count
 towards that number. A node may present its ticket again to resume joining after a crash, even if the ticket is used up.
 
-Older totemd versions do not know about revocation, so the file marks a revoked ticket as expired too.
+A revoked ticket is also marked as expired.
 """
 
 import json
@@ -12,6 +12,7 @@ from dataclasses import replace
 from math import ceil
 from typing import Any, Final
 
+from totemd import migrations
 from totemd.elapsed import DRIFT, SKEW_S, Ages, must_store_age
 from totemd.ids import NodeId
 from totemd.limits import TICKET_USES_MAX
@@ -81,7 +82,6 @@ class IssuedTicket:
     """Whether the ticket admits a witness instead of a node. `used_by` is then the witness id."""
     max_uses: int = 1
     """The number of nodes that the ticket admits."""
-    # Kept apart from `used_by`, so that an older release reads a partly used ticket as an unused single-use ticket.
     earlier_users: tuple[bytes, ...] = ()
     """The uuids of the nodes that have joined with this ticket, except the node that used it up (`used_by`)."""
     replaces: ReplacedHost | None = None
@@ -90,7 +90,7 @@ class IssuedTicket:
     serial: int = 0
     """The number of the cluster's latest revocation of tickets when this one was issued."""
     lifetime_s: int = 0
-    """0 if an older release has stored the ticket."""
+    """0 if unknown."""
     seen_s: int = 0
     """The age that the ticket has at least. Updated while its date is ahead, and at the end of its lifetime."""
 
@@ -276,7 +276,7 @@ class Tickets:
         try:
             rows = json.loads(data)
             for row in rows[: 2 * TICKETS_MAX]:
-                ticket = _read(row)
+                ticket = _read(migrations.ticket_row(row))
                 tickets._tickets[ticket.digest] = ticket
         except (TypeError, KeyError, AttributeError, RecursionError) as error:
             raise ValueError(f"invalid ticket list: {error}") from None
@@ -287,13 +287,13 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
     used_by, name = row["used_by"], row["node_name"]
     if type(row["expires"]) is not int or type(row["votes"]) is not int or not (name is None or isinstance(name, str)):
         raise ValueError("a stored join ticket has an invalid expiry time, number of votes or node name")
-    aborted = row.get("aborted", 0)
+    aborted = row["aborted"]
     if type(aborted) is not int:
         raise ValueError("the field 'aborted' of a stored join ticket is not an integer")
-    max_uses, earlier_users = row.get("max_uses", 1), tuple(map(_read_uuid, row.get("earlier_users", [])))
+    max_uses, earlier_users = row["max_uses"], tuple(map(_read_uuid, row["earlier_users"]))
     if type(max_uses) is not int or not len(earlier_users) < max_uses <= TICKET_USES_MAX:
         raise ValueError("a stored join ticket has an invalid number of uses")
-    serial = row.get("serial", 0)
+    serial = row["serial"]
     if type(serial) is not int:
         raise ValueError("the field 'serial' of a stored join ticket is not an integer")
     return IssuedTicket(
@@ -303,13 +303,13 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
         used_by=None if used_by is None else _read_uuid(used_by),
         votes=row["votes"],
         aborted=aborted,
-        revoked=row.get("revoked") is True,
-        uses=tuple(map(_read_use, row.get("uses", [])[: USES_MAX + max_uses - 1])),
-        witness=row.get("witness") is True,
+        revoked=row["revoked"] is True,
+        uses=tuple(map(_read_use, row["uses"][: USES_MAX + max_uses - 1])),
+        witness=row["witness"] is True,
         max_uses=max_uses,
         earlier_users=earlier_users,
-        replaces=_read_replaced(row.get("replaces")),
-        parent=bytes.fromhex(row.get("parent", "")),
+        replaces=_read_replaced(row["replaces"]),
+        parent=bytes.fromhex(row["parent"]),
         serial=serial,
         lifetime_s=_read_seconds(row, "lifetime_s"),
         seen_s=_read_seconds(row, "seen_s"),
@@ -317,7 +317,7 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
 
 
 def _read_seconds(row: dict[str, Any], field: str) -> int:
-    seconds = row.get(field, 0)
+    seconds = row[field]
     if type(seconds) is not int or not 0 <= seconds < 2**36:
         raise ValueError(f"the field '{field}' of a stored join ticket is not a number of seconds")
     return seconds

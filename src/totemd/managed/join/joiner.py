@@ -10,8 +10,8 @@ The node talks to the member that issued its join ticket:
 6. The node writes both to disk (`Stored`), and is told to start its daemon (`Welcome`).
 7. The node enters the ring, and `totemd.managed.completion` gives it its votes.
 
-Members that run early releases skip step 2. A lost message or a crash leaves at most a nodelist entry without votes,
-which `completion` removes again. A retry with the same ticket gets the same answers.
+A lost message or a crash leaves at most a nodelist entry without votes, which `completion` removes again.
+A retry with the same ticket gets the same answers.
 
 This module does no IO. It defines actions that the caller performs. The member's side, in `sponsor`, uses them too.
 """
@@ -138,7 +138,7 @@ class Joiner:
             NEWEST,
         )
         self._prover = Prover(identity, ticket.fingerprint)
-        self._waiting_for: tuple[type, ...] = (Prove, ProbeOrder, Reservation)
+        self._waiting_for: tuple[type, ...] = (Prove,)
         self._reservation: Reservation | None = None
 
     def connected(self) -> list[JoinerAction]:

@@ -36,16 +36,11 @@ from totemd.record import record
 VERSION: Final = 1
 """The protocol version that a new node must state in `Hello`, its request to be added to the cluster.
 
-It is the same in all releases. Features are negotiated through a separate field, `Hello.newest`.
+It never changes. Features are negotiated through a separate field, `Hello.newest`.
 """
 
-PROVES_IDENTITY: Final = 2
-"""The first revision of the join protocol in which the joining node proves that it owns its private key."""
-KNOWS_LINKS: Final = 3
-"""The first revision of the join protocol that supports clusters with several links."""
-
 NEWEST: Final = 3
-"""The newest join protocol revision that this version supports."""
+"""The revision of the join protocol. A host with an older one is refused."""
 
 PROOF_SIZE: Final = 32
 LENGTH_SIZE: Final = 4

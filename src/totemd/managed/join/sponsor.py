@@ -25,8 +25,7 @@ from totemd.managed.join.conflicts import Candidate, free_nodeid, objections
 from totemd.managed.join.issued_tickets import IssuedTicket, Tickets, TicketUse
 from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Close, Propose, Send, SponsorAction
 from totemd.managed.join.messages import (
-    KNOWS_LINKS,
-    PROVES_IDENTITY,
+    NEWEST,
     VERSION,
     Hello,
     Message,
@@ -392,19 +391,8 @@ class Sponsor:
         name = self._cluster.configuration.cluster_name
         if hello.cluster != name:
             return self._refuse("cluster", f'the ticket is for another cluster: the contacted node is in "{name}"')
-        networks = len(self._cluster.configuration.local.links)
-        if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
-            text = (
-                f"this cluster has {networks} links, but this host's version of totemd supports only one link, "
-                "unlike the member that issued the ticket; install the member's version here, "
-                "then join with the same ticket"
-            )
-            return self._refuse("version", text)
-        if hello.newest < PROVES_IDENTITY:
-            text = (
-                "this host has an earlier version of totemd than the member that issued the ticket, and cannot prove "
-                "its identity; install the member's version here, then join with the same ticket"
-            )
+        if hello.newest < NEWEST:
+            text = "this host's totemd is too old; install the member's version here, then join with the same ticket"
             return self._refuse("version", text)
         examiner = IdentityVerifier(self._fingerprint, hello.uuid, hello.public_key, self._random_bytes)
         try:

@@ -335,7 +335,7 @@ class LinkQuality:
 
     def losses(self) -> dict[Way, float]:
         """Return the fraction of packets lost for each measured (sender, receiver) pair."""
-        # If any member does not support link quality probes, the transport's pings are used instead. They cover only
+        # If any member runs corosync, the transport's pings are used instead. They cover only
         # this node's own links.
         if not self._members:
             return self._losses_of_links()

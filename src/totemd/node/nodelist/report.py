@@ -19,7 +19,7 @@ class RingWarning:
     problem: str
     remedy: str = ""
     joint: str = "; "
-    """What stands before the remedy in `text`. Older clients split the text there."""
+    """What stands before the remedy in `text`."""
 
     @property
     def text(self) -> str:

@@ -413,7 +413,7 @@ class Reporter:
     def _note_warning(self, kind: EventKind, text: str, warning: RingWarning) -> None:
         details = {"warning": warning.kind, "text": warning.text}
         if warning.kind == UNICAST:
-            # Older members learn of this warning only from the history.
+            # The diagnosis on other members needs the parts.
             details |= {"problem": warning.problem, "remedy": warning.remedy}
         self._note(f"warning {warning.kind}", kind, text, warning.nodes, details)
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
+from totemd import __version__
 from totemd.config.model import HASH_ONLY_SUFFIX, Configuration, NodeEntry
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
@@ -20,13 +21,14 @@ from totemd.node.reporting.timeout_report import failure_timeout_warnings
 from totemd.node.timeout_changes import TimeoutChanges
 from totemd.ownership.runners import RUNNERS
 from totemd.releases import ClusterVersion
+from totemd.services.cluster_version import version_text
 from totemd.services.quorum import Quorum
-from totemd.services.versions import Versions
 from totemd.services.votequorum.events import InfoFlag
 from totemd.services.votequorum.forced import Forced
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.sync.engine import SyncEngine
 from totemd.totem.api import RingMembership
+from totemd.totem.capabilities import VERSION
 from totemd.totem.ring import Ring
 
 if TYPE_CHECKING:
@@ -109,8 +111,6 @@ class StatusSources(WarningSources, Protocol):
     def quorum(self) -> Quorum: ...
     @property
     def votequorum(self) -> VoteQuorum | None: ...
-    @property
-    def versions(self) -> Versions: ...
     @property
     def mtu_exclusion(self) -> _SelfExclusion: ...
     @property
@@ -354,8 +354,16 @@ def _member(node: StatusSources, nodeid: int) -> dict[str, object]:
         "local": nodeid == node.nodeid,
         "links": [] if node.links is None else node.links.report(nodeid),
         "hearing": node.beats.report(nodeid),
-        "version": node.versions.of(nodeid),
+        "version": _version_of(node, nodeid),
     }
+
+
+def _version_of(node: StatusSources, nodeid: NodeId) -> str | None:
+    """Return the version of a node's daemon; None unless it is a member that runs totemd."""
+    if nodeid == node.nodeid:
+        return __version__
+    member = node.ring.records.members.get(nodeid)
+    return None if member is None else version_text(member.entries.get(VERSION, b""))
 
 
 def summary(node: StatusSources) -> str:

@@ -25,8 +25,7 @@ from totemd.node.standing.removal import Removal, RemovedPeers
 from totemd.node.standing.seniority import Seniority
 from totemd.node.voting import NodeVoting
 from totemd.node.witness.exchange import Exchange
-from totemd.record import replace
-from totemd.seal.messages import Credentials, Progress, Run, decode_credentials
+from totemd.seal.messages import Credentials, Run, decode_credentials
 from totemd.seal.notice import Notice
 from totemd.seal.verdict import Reason, Verdict
 from totemd.totem.causes import Cause, CauseKind
@@ -70,8 +69,6 @@ class Standing:
         self._admission = admission
         self._removal = Removal(context, files, admission)
         self._removed_peers = RemovedPeers(context)
-        self._shown: dict[NodeId, Credentials] = {}
-        """The credentials that each listed node presented last."""
         self._clones = Clones(context)
         self._seniority = Seniority(context, files, admission.credentials().uuid)
         self._former_address = ""
@@ -179,9 +176,6 @@ class Standing:
         if verdict.evidence:
             with suppress(BadPacket):
                 self._receive(Notice.decode(verdict.evidence))
-        elif nodeid in self._shown:
-            # Earlier releases send no notice. They repeat the ruling until this node has their credentials.
-            self._receive(Notice(self._shown[nodeid], 0, ()))
         self.review_soon()
 
     def _receive(self, notice: Notice) -> None:
@@ -204,20 +198,13 @@ class Standing:
 
     def _met_twin(self, shown: Credentials, evidence: str) -> None:
         if shown.run is not None and shown.uuid == self._admission.credentials().uuid:
-            own, other = self._run(), shown.run
-            if other.progress is None:
-                # An earlier release does not say which of its versions only moved it, so a higher one proves nothing.
-                version = min(shown.config_version, self._seniority.progress(self._now).version)
-                other = replace(other, progress=Progress(version, other.quorate_ms))
-            self._clones.compare(own, other, evidence)
+            self._clones.compare(self._run(), shown.run, evidence)
             self.review_soon()
 
     def _judged(self, nodeid: NodeId, shown: Credentials, verdict: Verdict) -> None:
         self._next_judged(nodeid, shown, verdict)
         if self._admission.has_removed(shown):
             self._removed_peers.heard(shown, self._now)
-        if self._context.configuration.node(nodeid) is not None:
-            self._shown[nodeid] = shown
         if self._held is not None:
             self.review_soon()
 

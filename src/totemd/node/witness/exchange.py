@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.managed.witness import ANSWER_TIMEOUT_S, POLL_INTERVAL_S
 from totemd.record import replace
-from totemd.wire.witness import DAEMON_SIZE, Action, Reply, Request, Result, StorageFault, WitnessRecord
+from totemd.wire.witness import Action, Reply, Request, Result, StorageFault, WitnessRecord
 
 RETRY_S: Final = 0.1
 """The pause before a deferred claim is repeated."""
@@ -131,8 +131,7 @@ class Exchange:
         is_superseded = self.record is not None and self.record.daemon not in (b"", self._daemon)
         self.holds = (self.holds or won) and self.is_recorded_holder and not is_superseded
         self.reserved = reply.reserved
-        # A witness of release 0.4 only shows whether the holder is in contact.
-        self.sees_peer = reply.sees_peer or (self.peer_holds and len(reply.reserved) == DAEMON_SIZE)
+        self.sees_peer = reply.sees_peer
         return action
 
     def failed(self, reason: str, now: float, storage_fault: StorageFault | None = None) -> None:

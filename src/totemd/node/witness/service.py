@@ -41,7 +41,7 @@ by this margin plus one network round trip.
 HEAD_START_S: Final = 0.3
 """A node with services or locks asks for the witness's vote this many seconds earlier than usual.
 
-That normally decides a partition even if the witness or the other node is too old to compare stakes.
+That normally decides a partition before the witness has to compare stakes.
 """
 POLLS_PER_TIMEOUT: Final = 4
 """How often a node with services renews its reservation of the vote within a failure timeout."""
@@ -431,7 +431,7 @@ class WitnessService:
         if self._context.membership is None or self._is_suspended or self._context.barred:
             return Action.POLL
         for_files = self._replica.wants_vote(now)
-        # A partition stops the store early too. A witness of release 0.4 would grant that claim whatever the stakes.
+        # A partition stops the store early too. The witness compares stakes only while it sees the other node.
         may_claim_early = exchange.sees_peer or self._need.is_store_fault or self._stake() >= Stake.OWNER
         files_need_vote = for_files and (may_claim_early or exchange.is_recorded_holder)
         needed = files_need_vote or self._expects_departure or now >= self._claim_at()

@@ -40,26 +40,14 @@ class Attempts:
         self._send = send
         self._ring: RingId | None = None
         self._members: tuple[NodeId, ...] = ()
-        self._without_witness: tuple[NodeId, ...] = ()
         self._number = 0
-        self._tolerates_disk_failure = False
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
         """Switch to a newly formed ring, and abandon any two-phase commit that was running in the old one."""
         # The change is not lost: synchronization recovers any change that the previous ring left undecided.
         self._ring, self._members = ring, members
         self._number = 0
-        self._tolerates_disk_failure = False
         self.current = None
-
-    def synchronized(self, *, spares: bool, without_witness: tuple[NodeId, ...] = ()) -> None:
-        """Record which features the members of a newly synchronized ring support.
-
-        - `spares`: true if every member's totemd release can spare (exempt) a node with a failing disk from saving a
-          configuration change. Such a node then need not block the change.
-        - `without_witness`: the members whose totemd release is too old to use a witness (an external tie-breaker).
-        """
-        self._tolerates_disk_failure, self._without_witness = spares, without_witness
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
         """Start the two-phase commit of a change to the cluster configuration.
@@ -277,13 +265,8 @@ class Attempts:
         attempt.storing_since = inf
         if error is None:
             self._send(Prepared(self._own_ring, attempt.number))
-        elif self._tolerates_disk_failure:
-            self._send(Unable(self._own_ring, attempt.number, self._store.remembers, clipped(error)))
-        elif attempt.change is not None and not attempt.firm:
-            self._send(Rejected(self._own_ring, attempt.number, clipped(f"{NOT_STORED}: {error}")))
         else:
-            self._host.log("err", f"cannot write the outcome of a configuration change to disk: {error}; retrying")
-            self._host.set_timer(_ACCEPT, STORE_RETRY_S, lambda: self._accept_again(attempt))
+            self._send(Unable(self._own_ring, attempt.number, self._store.remembers, clipped(error)))
 
     def _accept_again(self, attempt: Attempt) -> None:
         if attempt is self.current:
@@ -300,12 +283,6 @@ class Attempts:
             objections += new_unknown_accounts(self._environment.configuration().access, meaning.access)
         if members and meaning.witness_objection:
             objections.append(meaning.witness_objection)
-        if meaning.quorum.witness is not None:
-            objections += [
-                f"node {nodeid} runs a totemd release that does not support a witness; upgrade and restart it first"
-                for nodeid in self._without_witness
-                if nodeid in members and nodeid in meaning.voter_keys
-            ]
         votes = problem(self._environment.configuration(), meaning, members) if members else None
         return clipped("; ".join([*objections, votes] if votes else objections))
 
@@ -316,11 +293,7 @@ class Attempts:
         timeout. Each member also tells the ring if its own disk write has timed out.
         """
         attempt = self.current
-        if (
-            attempt is not None
-            and self._tolerates_disk_failure
-            and self._host.now >= attempt.storing_since + DISK_TIMEOUT_S
-        ):
+        if attempt is not None and self._host.now >= attempt.storing_since + DISK_TIMEOUT_S:
             attempt.storing_since = inf
             reason = f"saving the configuration change has stalled: the disk has not responded for {DISK_TIMEOUT_S:g} s"
             self._send(Unable(self._own_ring, attempt.number, True, reason))

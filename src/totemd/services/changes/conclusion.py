@@ -5,7 +5,7 @@ Each member multicasts which version it has. All members evaluate the same messa
 
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, FLAG_UNDERSTANDS_UNABLE, NO_IDENT, State
+from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, NO_IDENT, State
 
 
 @record
@@ -37,11 +37,6 @@ class Conclusion:
     # This can happen after a split brain that a quorum option or an operator allowed.
     conflict: bool
     """Whether two members have the newest config_version, but with different contents."""
-    spares: bool
-    """Whether the new ring may commit a change to corosync.conf even if some members fail to write it to disk.
-
-    True only if every member runs a totemd release that supports this.
-    """
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:
@@ -75,7 +70,6 @@ def conclude(states: dict[NodeId, State]) -> Conclusion:
         doubtful_holders=holders,
         firm=firm,
         conflict=len({state.digest for state in of_latest.values()}) > 1,
-        spares=all(state.flags & FLAG_UNDERSTANDS_UNABLE for state in states.values()),
     )
 
 

@@ -4,35 +4,13 @@ from collections.abc import Callable
 from typing import Final
 
 from totemd.errors import BadPacket, Code, ServiceError
-from totemd.ids import NodeId
 from totemd.managed.change import clipped
-from totemd.services.base import ServiceId
 from totemd.services.changes.api import Outcome, OutcomeDone
 from totemd.services.questions.service import Answers, Question, Questions
 from totemd.services.questions.topics import DRY_RUN, Answer, Failure
 from totemd.totem.api import RingMembership
-from totemd.wire.changes import ChangesFunction
-from totemd.wire.service import SERVICE_HEADER_SIZE, decode_service_header, encode_service_header
 
 DRY_RUN_TIMEOUT_S: Final = 10.0
-
-
-class OwnQuestions(Questions):
-    """For a program that runs the replicated configuration without a node: only that service's messages reach it."""
-
-    FUNCTIONS: Final = (ChangesFunction.CHECK, ChangesFunction.CHECKED)
-    """The functions that stand for a question and an answer."""
-
-    def can_answer(self, nodeid: NodeId) -> bool:
-        return True
-
-    def _multicast(self, message: bytes, within_s: float, *, safe: bool) -> None:
-        function = decode_service_header(message).function
-        header = encode_service_header(ServiceId.CHANGES, self.FUNCTIONS[function], len(message))
-        super()._multicast(header + message[SERVICE_HEADER_SIZE:], within_s, safe=safe)
-
-    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        super().receive(self.FUNCTIONS.index(function), sender, message)
 
 
 class DryRuns:

@@ -30,7 +30,7 @@ from totemd.services.changes.api import Environment, Outcome, OutcomeDone
 from totemd.services.changes.attempt import PREPARE_TIMEOUT_S, Attempt
 from totemd.services.changes.attempts import Attempts
 from totemd.services.changes.confirmation import Confirmation
-from totemd.services.changes.dry_runs import DryRuns, OwnQuestions
+from totemd.services.changes.dry_runs import DryRuns
 from totemd.services.changes.ledger import Accepted, Ledger, decode_record, encode_record
 from totemd.services.changes.listed import lists_node
 from totemd.services.changes.proposals import CLIENT_DISCONNECTED, DECIDE_S, Proposal, Proposals
@@ -39,7 +39,6 @@ from totemd.services.changes.synchronization import Synchronization
 from totemd.services.questions.service import Questions
 from totemd.totem.api import RingMembership
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.records import MemberRecords
 from totemd.wire.changes import (
     ChangesFunction,
     ChangesMessage,
@@ -82,7 +81,7 @@ class ReplicatedConfiguration:
 
     service_id: ClassVar[int] = ServiceId.CHANGES
     name: ClassVar[str] = "changes"
-    message_kinds: ClassVar[int] = len(ChangesFunction)
+    message_kinds: ClassVar[int] = max(ChangesFunction) + 1
 
     def __init__(
         self,
@@ -90,7 +89,7 @@ class ReplicatedConfiguration:
         environment: Environment,
         stored: Mapping[str, bytes],
         configuration: Configuration,
-        questions: Questions | None = None,
+        questions: Questions,
     ) -> None:
         self._host = host
         self._environment = environment
@@ -100,10 +99,6 @@ class ReplicatedConfiguration:
         self._synchronization = Synchronization(host, environment, self._store, self._multicast)
         self._proposals = Proposals()
         self._outbox: list[ChangesMessage] = []
-        self._own_questions = None
-        if questions is None:
-            # Releases let a program run this service alone. Its dry runs then use only this service's messages.
-            questions = self._own_questions = OwnQuestions(host, MemberRecords())
         self._examinations = count()
         self._checks = DryRuns(questions, self._examine_text)
         self._confirmation = Confirmation(host, environment, self._store)
@@ -342,17 +337,13 @@ class ReplicatedConfiguration:
 
         Return True if this service has no messages left to send.
         """
-        if self._own_questions is not None:
-            self._own_questions.retry_pending()
         self._proceed()
         return not self._outbox
 
     # --- the ring
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Serve only the dry runs. The rest handles a new membership when synchronization starts."""
-        if self._own_questions is not None:
-            self._own_questions.membership_changed(change)
+        """Do nothing: a new membership is handled when synchronization starts."""
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         self._ring = ring
@@ -369,9 +360,6 @@ class ReplicatedConfiguration:
 
     def sync_activate(self) -> None:
         self._synchronization.finish()
-        self._attempts.synchronized(
-            spares=self._synchronization.spares, without_witness=self._synchronization.without_witness
-        )
         self._confirmation.ring_formed()
         self._finish_decided_proposals()
         self._discard_superseded_vote()
@@ -394,9 +382,6 @@ class ReplicatedConfiguration:
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         """Handle a configuration replication message from node `sender`. Raise BadPacket if it is invalid."""
-        if self._own_questions is not None and function in OwnQuestions.FUNCTIONS:
-            self._own_questions.receive(function, sender, message)
-            return
         decoded = decode_changes(function, message)
         if sender not in self._members:
             raise BadPacket(

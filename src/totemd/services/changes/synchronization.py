@@ -24,8 +24,7 @@ from totemd.wire.changes import (
     FLAG_CONFIRMED,
     FLAG_FIRM,
     FLAG_REVERTED,
-    FLAG_SUPPORTS_WITNESS,
-    FLAG_UNDERSTANDS_UNABLE,
+    FLAGS_IMPLIED,
     NO_IDENT,
     ChangesMessage,
     Record,
@@ -81,13 +80,6 @@ class Synchronization:
         self.highest = max(store.ledger.highest, store.ledger.current.version)
         """The highest configuration version number that any member has seen, whether committed or only proposed."""
         self.in_doubt: InDoubt | None = None
-        self.spares = False
-        """Whether this ring may commit a change to corosync.conf even if some members fail to write it to disk.
-
-        True only if every member runs a totemd release that supports this.
-        """
-        self.without_witness: tuple[NodeId, ...] = ()
-        """The members whose totemd release does not support a witness."""
         self._host = host
         self._environment = environment
         self._store = store
@@ -108,7 +100,6 @@ class Synchronization:
         """
         self._sync = _SyncState(ring, members)
         self.in_doubt = None
-        self.spares = False
         if self._fetched is not None:
             (ledger, entries, key_ring), self._fetched = self._fetched, None
             if ledger.current.version >= self._store.ledger.current.version:
@@ -171,10 +162,7 @@ class Synchronization:
         if sync is None or sync.conclusion is None:
             return
         conclusion = sync.conclusion
-        self.highest, self.spares = conclusion.highest, conclusion.spares
-        self.without_witness = tuple(
-            each for each in sync.members if not sync.states[each].flags & FLAG_SUPPORTS_WITNESS
-        )
+        self.highest = conclusion.highest
         if conclusion.conflict:
             self._host.log(
                 "err",
@@ -254,7 +242,7 @@ class Synchronization:
     def _state(self, ring: RingId, accepted: Accepted | None) -> State:
         ledger = self._store.ledger
         current = ledger.current
-        flags = FLAG_UNDERSTANDS_UNABLE | FLAG_SUPPORTS_WITNESS
+        flags = FLAGS_IMPLIED
         flags |= FLAG_CONFIRMED if ledger.confirmed else FLAG_REVERTED if ledger.reverted else 0
         head = (ring, current.version, current.ident, digest(current.text))
         if accepted is None:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgpack
 
+from totemd import migrations
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import HISTORY_EVENT_BYTES_MAX, PROCESSOR_COUNT_MAX
@@ -120,6 +121,7 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
             _DROP_REASON,
             text=f"cannot decode a cluster history event: {type(error).__name__}: {error}"[:200],
         ) from None
+    details = migrations.event_details(kind, text, details)
     return HistoryEvent(node, number, float(time), kind, tuple(nodes), text, details)
 
 

@@ -181,7 +181,7 @@ class Exchange:
         if RingId(*map(_number, fields[:2])) == self._ring and sender in self._members:
             if function == Function.STATE:
                 self._receive_state(*fields[2:4])
-            elif function == Function.EVENTS and len(fields) > 4:
+            elif function == Function.EVENTS and len(fields) > 5:
                 self._receive_events(*fields[2:6])
         self.send_next()
 
@@ -208,13 +208,12 @@ class Exchange:
                 self._positions[member] = found
         self._share_equal_positions()
 
-    def _receive_events(self, node: Any, after: Any, items: Any, ages_ms: Any = None) -> None:
+    def _receive_events(self, node: Any, after: Any, items: Any, ages_ms: Any) -> None:
         if type(items) is not list or not items:
             raise BadPacket(
                 _INVALID_MESSAGE,
                 text="invalid event history message (EVENTS): expected a non-empty list of events",
             )
-        # Older releases send no ages.
         if type(ages_ms) is not list or len(ages_ms) != len(items):
             ages_ms = [None] * len(items)
         now = self._store.read_clock()

@@ -122,7 +122,7 @@ class Questions:
         if asked.nodes:
             self._multicast(encode(asked), timeout_s, safe=True)
         answers = _failed(wanted - members, Failure.ABSENT, "it is not in the ring")
-        answers |= _failed(members - awaited, Failure.UNSUPPORTED, "it runs corosync, or a release too old to be asked")
+        answers |= _failed(members - awaited, Failure.UNSUPPORTED, "it runs corosync")
         self._rounds[ident] = _Round(topic, awaited, answers, done)
         late = _failed(awaited, Failure.TIMEOUT, f"it has not answered within {timeout_s:g} s")
         self._host.set_timer(f"asked {ident}", timeout_s, partial(self.settle, ident, *late.values()))

@@ -3,8 +3,8 @@
 One node takes a lock. The other nodes then suffer temporary faults, and the holder must keep its lock. Next the holder
 fails. Its lock must be freed in time, even while totemd-files keeps restarting on the other nodes.
 
-With an older release of totemd-files, or with totem.silence set to 0, locks cannot be renewed while the ring is
-stalled. In such runs, the holder is allowed to lose its lock early.
+With totem.silence set to 0, locks cannot be renewed while the ring is stalled.
+In such runs, the holder is allowed to lose its lock early.
 """
 
 from random import Random
