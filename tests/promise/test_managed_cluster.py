@@ -27,7 +27,6 @@ COMMANDS = (
     "status",
     "nodes --all",
     "invite --ttl 60 --node-name pike --votes 0",
-    "remove nobody",
     "expected 9",
     "leave --nonsense",
 )
@@ -74,7 +73,7 @@ def test_nodes_are_removed_and_admitted_by_members_of_both_versions(lab: Loopbac
     restart(hake, among, PRESENT)
     rudd.stop()
     left([hake, ling, tope])
-    ling.run("remove", "rudd")
+    ling.ctl("node", "remove", "rudd")
     agreed([hake, ling, tope])
     rudd.join(text, "--replace")
     agreed(among)

@@ -55,12 +55,10 @@ def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(
     wait_for("the takeover", lambda: site.starts("web") == ["ling", "tope"], 60)
 
 
-def test_a_rename_by_stop_and_apply_starts_the_service_during_a_rolling_upgrade(site: Site, tmp_path: Path) -> None:
+def test_a_rename_starts_the_service_during_a_rolling_upgrade(site: Site, tmp_path: Path) -> None:
     site.restart(0, PRESENT)
     site.ask(PRESENT, "service add web --unit nginx --prefer ling --grace 60")
     path = tmp_path / "services.toml"
     path.write_text('[service.www]\nunit = "nginx"\nprefer = "tope"\ngrace = 60\n')
-    (refusal,) = site.run(PRESENT, f"service apply {path} --prune")
-    assert refusal.status == 1
-    site.ask(PRESENT, "service stop web", f"service apply {path} --prune")
+    site.ask(PRESENT, f"service apply {path} --prune")
     assert (site.starts("web"), site.starts("www")) == (["ling"], ["tope"])

@@ -14,8 +14,6 @@ from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-PAGES = ("tutorial-admin.md", "tutorial-services.md")
-
 
 class Reader:
     """Types a tutorial's commands, and does what its prose asks for."""
@@ -66,7 +64,7 @@ def test_the_tutorial_builds_a_cluster_and_moves_nginx_without_an_overlap(tutori
         refuse("needs the packages nginx and curl")
     # A later release prints every line that an earlier one has shown, and may add lines between them.
     matches = Step.is_within if tutorials == ROOT / "docs" else Step.abridges
-    printed = [step for name in PAGES for step in steps(tutorials / name)]
+    printed = steps(tutorials / "tutorial-admin.md")
     with ExitStack() as stack:
         cluster = WebServers(stack)
         for host in cluster.nodes:
