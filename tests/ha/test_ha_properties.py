@@ -1,24 +1,63 @@
 """The decoder for units' properties reads what jeepney writes."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from jeepney import Message, new_method_call, new_signal
 
 from totemd.ha.runner.bus import MANAGER, body_of
-from totemd.ha.runner.properties import body_start, changed_properties, decode_header, decode_properties
+from totemd.ha.runner.properties import (
+    FIXED_HEADER_BYTES,
+    body_start,
+    changed_properties,
+    decode_header,
+    decode_properties,
+    message_size,
+)
 
 TEXTS = st.text("aé", max_size=9)
-KINDS = {
+BASIC = {
     "s": TEXTS,
+    "o": st.sampled_from(["/", "/job/7"]),
+    "g": st.sampled_from(["", "a{sv}"]),
     "b": st.booleans(),
     "y": st.integers(0, 255),
-    "i": st.integers(-5, 5),
+    "n": st.integers(-(2**15), 2**15 - 1),
+    "q": st.integers(0, 2**16 - 1),
+    "i": st.integers(-(2**31), 2**31 - 1),
     "u": st.integers(0, 2**32 - 1),
+    "x": st.integers(-(2**63), 2**63 - 1),
     "t": st.integers(0, 2**64 - 1),
-    "as": st.lists(TEXTS, max_size=2),
-    "a(st)": st.lists(st.tuples(TEXTS, st.integers(0, 9)), max_size=2),
+    "d": st.floats(allow_nan=False),
 }
-VARIANTS = st.one_of(st.tuples(st.just(signature), values) for signature, values in KINDS.items())
+
+
+def array(element):
+    signature, values = element
+    return f"a{signature}", st.binary(max_size=5) if signature == "y" else st.lists(values, max_size=2)
+
+
+def struct(fields):
+    signatures, values = zip(*fields, strict=True)
+    return f"({''.join(signatures)})", st.tuples(*values)
+
+
+def mapping(value):
+    return f"a{{s{value[0]}}}", st.dictionaries(TEXTS, value[1], max_size=2)
+
+
+def variant(inner):
+    return "v", st.tuples(st.just(inner[0]), inner[1])
+
+
+def containers(inner):
+    return (
+        inner.map(array) | st.lists(inner, min_size=1, max_size=3).map(struct) | inner.map(mapping) | inner.map(variant)
+    )
+
+
+# Each type is its signature and the strategy of its values.
+TYPES = st.recursive(st.sampled_from(list(BASIC.items())), containers, max_leaves=5)
+VARIANTS = TYPES.flatmap(lambda kind: variant(kind)[1])
 
 
 @given(TEXTS, st.dictionaries(TEXTS, VARIANTS))
@@ -33,11 +72,17 @@ def encoded(signature, *arguments):
     return new_method_call(MANAGER, "Method", signature, arguments).serialise(1)
 
 
-def test_headers_and_arguments():
-    for message in (encoded(None), encoded("uoss", 7, "/job/7", "a.service", "done")):
-        expected = Message.from_buffer(message)
-        assert decode_header(message) == expected.header.fields
-        assert body_of(message) == expected.body
+@given(st.lists(VARIANTS, max_size=4))
+@example([])
+@example([("u", 7), ("o", "/job/7"), ("s", "a.service"), ("s", "done")])
+@example([("at", []), ("a(sasbttttuii)", [("/bin/a", ["a", "-b"], True, 1, 2, 3, 4, 5, -1, 0)]), ("ay", b"a")])
+def test_headers_and_arguments(arguments):
+    signature = "".join(signature for signature, _ in arguments)
+    message = encoded(signature or None, *(value for _, value in arguments))
+    expected = Message.from_buffer(message)
+    assert message_size(bytearray(message[:FIXED_HEADER_BYTES])) == len(message)
+    assert decode_header(message) == expected.header.fields
+    assert repr(body_of(message)) == repr(expected.body)
 
 
 def test_a_unit_gets_no_value_from_a_similar_one():

@@ -85,3 +85,6 @@ def test_the_tutorial_builds_a_cluster_and_moves_nginx_without_an_overlap(tutori
             "nginx can be started by hand",
             lambda: "hello" in cluster.shell("tope", "systemctl start nginx; curl -s http://127.0.0.1/", check=False),
         )
+        # With only one service, nothing else would show that its removal has crashed a runner.
+        for name in NAMES:
+            assert "Traceback" not in cluster.node(name).journal()

@@ -8,10 +8,16 @@ from typing import Any, Final, TypeAlias
 import trio
 from jeepney import DBusAddress, HeaderFields, MessageType, new_method_call
 from jeepney.auth import BEGIN, make_auth_external
-from jeepney.low_level import calc_msg_size
 
 from totemd.ha.runner.pacing import with_poll
-from totemd.ha.runner.properties import body_start, decode_body, decode_header, decode_properties
+from totemd.ha.runner.properties import (
+    FIXED_HEADER_BYTES,
+    body_start,
+    decode_body,
+    decode_header,
+    decode_properties,
+    message_size,
+)
 from totemd.host.clock import clock
 
 SOCKET: Final = "/run/systemd/private"
@@ -27,7 +33,6 @@ SILENCE_MAX_S: Final = 25.0
 RECONNECT_S: Final = 0.1
 _READ_BYTES: Final = 16384
 """Small, so that a burst of signals does not delay the runner's other tasks."""
-_FIXED_HEADER_BYTES: Final = 16
 _UNIT_LOADS: Final = re.compile(rb"\x03\x01s\0....Unit(New|Removed)\0", re.DOTALL)
 """The header field of the signals that follow each query about an inactive unit. They are not worth decoding."""
 _SIGNAL: Final = MessageType.signal.value
@@ -147,7 +152,7 @@ class Bus:
                     self.silent_since = None
                     self._reset()
                 buffer += data
-                while len(buffer) >= _FIXED_HEADER_BYTES and len(buffer) >= (size := calc_msg_size(buffer)):
+                while len(buffer) >= FIXED_HEADER_BYTES and len(buffer) >= (size := message_size(buffer)):
                     self._dispatch(bytes(buffer[:size]))
                     del buffer[:size]
 

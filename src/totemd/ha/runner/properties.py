@@ -1,11 +1,13 @@
-"""Decodes D-Bus messages from systemd. A unit has hundreds of properties, and the general decoder is slow."""
+"""Decodes D-Bus messages from systemd. A unit has hundreds of properties, and jeepney decodes only whole messages.
+
+systemd writes in the host's byte order.
+"""
 
 import struct
 from functools import lru_cache
 from typing import Any, Final
 
-from jeepney.low_level import Endianness, parse_signature
-
+FIXED_HEADER_BYTES: Final = 16
 _BODY_SIZE_AT: Final = 4
 _FIELDS_SIZE_AT: Final = 12
 _RUN_LENGTH: Final = 8
@@ -13,37 +15,28 @@ _RUN_KEY_BYTES: Final = 24
 _RUNS_MAX: Final = 1024
 _RUN_BYTES_MAX: Final = 2048
 _U32: Final = struct.Struct("=I")
-_NUMBERS: Final = {
-    b"t": struct.Struct("=Q"),
-    b"u": _U32,
-    b"i": struct.Struct("=i"),
-}
-# systemd writes in the host's byte order.
-_NATIVE: Final = Endianness.little if _U32.pack(1)[0] else Endianness.big
+_NUMBERS: Final = {code: struct.Struct(f"={form}") for code, form in zip("ybnqiuxtdh", "BIhHiIqQdI", strict=True)}
+_EIGHT_ALIGNED: Final = "xtd({"
 
 _runs: Final[dict[bytes, tuple[bytes, dict[str, Any]]]] = {}
 """Runs of properties, encoded and decoded, by their first bytes. Most are the same in all units."""
 
 
-@lru_cache(256)
-def _type_of(signature: bytes) -> Any:
-    return parse_signature(list(signature.decode()))
+def message_size(start: bytearray) -> int:
+    """Return the size of the message whose first FIXED_HEADER_BYTES are at the beginning of `start`."""
+    fields_size: int = _U32.unpack_from(start, _FIELDS_SIZE_AT)[0]
+    body_size: int = _U32.unpack_from(start, _BODY_SIZE_AT)[0]
+    return FIXED_HEADER_BYTES + fields_size + -fields_size % 8 + body_size
 
 
 def decode_header(message: bytes) -> dict[int, Any]:
     """Return the header's fields by their codes."""
-    at = _FIELDS_SIZE_AT + 4
+    at = FIXED_HEADER_BYTES
     end = at + _U32.unpack_from(message, _FIELDS_SIZE_AT)[0]
     fields: dict[int, Any] = {}
     while at < end:
         code = message[at]
-        value_at = at + 3 + message[at + 1]
-        signature = message[at + 2 : value_at - 1]
-        if signature in (b"s", b"o"):
-            at = value_at + 5 + _U32.unpack_from(message, value_at)[0]
-            fields[code] = message[value_at + 4 : at - 1].decode()
-        else:
-            fields[code], at = _type_of(signature).parse_data(message, value_at, _NATIVE)
+        (_, fields[code]), at = _decode_value(message, at + 1, "v")
         at += -at % 8
     return fields
 
@@ -56,8 +49,10 @@ def body_start(message: bytes) -> int:
 
 def decode_body(message: bytes, signature: str) -> tuple[Any, ...]:
     """Return the arguments."""
-    arguments, _ = _type_of(f"({signature})".encode()).parse_data(message, body_start(message), _NATIVE)
-    return tuple(arguments)
+    # The body is laid out like a struct.
+    arguments: tuple[Any, ...]
+    arguments, _ = _decode_value(message, body_start(message), f"({signature})")
+    return arguments
 
 
 def changed_properties(message: bytes, interface: bytes) -> dict[str, Any]:
@@ -66,18 +61,6 @@ def changed_properties(message: bytes, interface: bytes) -> dict[str, Any]:
     if not message.startswith(interface, name_at):
         return {}
     return decode_properties(message, name_at + len(interface))
-
-
-def _decode_texts(message: bytes, start: int) -> tuple[list[str], int]:
-    at = start + -start % 4 + 4
-    end = at + _U32.unpack_from(message, at - 4)[0]
-    texts = []
-    while at < end:
-        at += -at % 4
-        text_end = at + 4 + _U32.unpack_from(message, at)[0]
-        texts.append(message[at + 4 : text_end].decode())
-        at = text_end + 1
-    return texts, at
 
 
 def decode_properties(message: bytes, start: int) -> dict[str, Any]:
@@ -105,30 +88,63 @@ def decode_properties(message: bytes, start: int) -> dict[str, Any]:
 
 
 def _decode_run(message: bytes, start: int, end: int) -> tuple[bytes, dict[str, Any]]:
-    read_u32 = _U32.unpack_from
     at = start
     values: dict[str, Any] = {}
     while at < end and len(values) < _RUN_LENGTH:
-        at += -at % 8
-        key_end = at + 4 + read_u32(message, at)[0]
-        key = message[at + 4 : key_end].decode()
-        at = key_end + 3 + message[key_end + 1]
-        signature = message[key_end + 2 : at - 1]
-        if number := _NUMBERS.get(signature):
-            at += -at % number.size
-            (values[key],) = number.unpack_from(message, at)
-            at += number.size
-        elif signature == b"b":
-            at += -at % 4
-            values[key] = bool(read_u32(message, at)[0])
-            at += 4
-        elif signature == b"s":
-            at += -at % 4
-            text_end = at + 4 + read_u32(message, at)[0]
-            values[key] = message[at + 4 : text_end].decode()
-            at = text_end + 1
-        elif signature == b"as":
-            values[key], at = _decode_texts(message, at)
-        else:
-            values[key], at = _type_of(signature).parse_data(message, at, _NATIVE)
+        key, at = _decode_value(message, at + -at % 8, "s")
+        (_, values[key]), at = _decode_value(message, at, "v")
     return message[start:at], values
+
+
+def _decode_value(message: bytes, at: int, signature: str) -> tuple[Any, int]:
+    """Return the value of one complete type that follows the position `at`, in jeepney's form, and its end."""
+    code = signature[0]
+    if code in "so":
+        at += -at % 4 + 4
+        end = at + _U32.unpack_from(message, at - 4)[0]
+        return message[at:end].decode(), end + 1
+    if number := _NUMBERS.get(code):
+        at += -at % number.size
+        (value,) = number.unpack_from(message, at)
+        return bool(value) if code == "b" else value, at + number.size
+    if code in "gv":
+        end = at + 1 + message[at]
+        text = message[at + 1 : end].decode()
+        if code == "g":
+            return text, end + 1
+        value, end = _decode_value(message, end + 1, text)
+        return (text, value), end
+    if code == "a":
+        return _decode_array(message, at, signature[1:])
+    at += -at % 8
+    fields = []
+    for field in _complete_types(signature[1:-1]):
+        value, at = _decode_value(message, at, field)
+        fields.append(value)
+    return tuple(fields), at
+
+
+def _decode_array(message: bytes, at: int, element: str) -> tuple[Any, int]:
+    size, at = _decode_value(message, at, "u")
+    if element[0] in _EIGHT_ALIGNED:
+        at += -at % 8
+    end = at + size
+    if element == "y":
+        return message[at:end], end
+    items = []
+    while at < end:
+        item, at = _decode_value(message, at, element)
+        items.append(item)
+    return dict(items) if element[0] == "{" else items, at
+
+
+@lru_cache(256)
+def _complete_types(signature: str) -> tuple[str, ...]:
+    types = []
+    start = depth = 0
+    for at, code in enumerate(signature):
+        depth += (code in "({") - (code in ")}")
+        if depth == 0 and code != "a":
+            types.append(signature[start : at + 1])
+            start = at + 1
+    return tuple(types)
