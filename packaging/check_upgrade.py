@@ -1,4 +1,6 @@
-"""Refuse an installation that would skip a release in a running cluster: check_upgrade.py NEW PREVIOUS [INSTALLED]
+"""Refuse an installation that would skip a release in a running cluster, or go back to before the cluster version.
+
+Usage: check_upgrade.py NEW PREVIOUS [INSTALLED]
 
 NEW is the version to install, PREVIOUS the release before it, and INSTALLED the version that it replaces.
 `make install` and the packages' preinst run this before they change anything.
@@ -21,12 +23,12 @@ from typing import Any, Final, NamedTuple
 
 DAEMON_SOCKET: Final = "/run/totemd/totemd.sock"
 WITNESS_SOCKET: Final = "/var/lib/totemd-witness/witness.sock"
+COMMITTED_FILE: Final = "/var/lib/totemd/cluster_version"
 ANSWER_S: Final = 15.0
 
 # The requests in msgpack: protocol/08-native-socket.md, and totemd/witness/control.py.
 _HELLO: Final = b"\x81\xa5hello\x82\xa8protocol\x01\xa6client\xa9installer"
 _STATUS: Final = b"\x82\xa2id\x01\xa2do\xa6status"
-_MEMBER_RECORDS: Final = b"\x82\xa2id\x02\xa2do\xaemember_records"
 _WITNESS_STATUS: Final = b"\x92\xa6status\x90"
 
 # msgpack's type bytes, with the struct format of the number or the length that follows.
@@ -90,17 +92,12 @@ def _ask(path: str, *requests: bytes) -> list[Any]:
 
 def ask_daemon(path: str) -> list[Program]:
     """Return the running programs that the daemon knows of. corosync is left out."""
-    _, status_reply, records_reply = _ask(path, _HELLO, _STATUS, _MEMBER_RECORDS)
-    status = status_reply["ok"]
-    records = records_reply["ok"]["members"] if "ok" in records_reply else []
-    with_totemd = {record["nodeid"] for record in records if "totemd" in record["capabilities"]}
+    _, reply = _ask(path, _HELLO, _STATUS)
+    status = reply["ok"]
     programs = [Program("this host's daemon", status["version"], is_asked=True)]
-    for member in status["members"]:
-        version = member.get("version")
-        if not member["local"] and (version or member["nodeid"] in with_totemd):
-            programs.append(Program(f"the daemon of {_name(member)}", version or ""))
     for part in (status.get("cluster_version") or {}).get("programs", []):
-        if part["is_present"] and part["part"] != "totemd":
+        is_asked = part["part"] == "totemd" and part["nodeid"] == status["nodeid"]
+        if part["is_present"] and not is_asked:
             label = f"{part['part']} on {_name(part)}" if part["nodeid"] else "the witness"
             programs.append(Program(label, part["version"]))
     return programs
@@ -181,9 +178,9 @@ def _steps_with_all_nodes_stopped(new: str) -> list[str]:
 
 def _explain(obstacles: list[Program], new: str, previous: str) -> str:
     lines = [f"installing {new} would skip a release in a running cluster:"]
-    lines += [f"  {program.label} runs {program.version or 'an older version'}" for program in obstacles]
+    lines += [f"  {program.label} runs {program.version}" for program in obstacles]
     if any(_release(program.version) > _release(new) for program in obstacles):
-        lines.append("Downgrade every host one release at a time.")
+        lines.append("Install the release that they run, or the next one.")
     else:
         lines.append(f"Either upgrade every host to {previous} first, one at a time, and restart its totemd.")
         lines.append("Or stop all nodes, and upgrade them together:")
@@ -191,8 +188,22 @@ def _explain(obstacles: list[Program], new: str, previous: str) -> str:
     return "\n".join(lines)
 
 
+def _check_not_going_back(new: str) -> None:
+    try:
+        with open(COMMITTED_FILE, encoding="ascii", errors="replace") as file:
+            committed = file.readline(16).strip()
+    except FileNotFoundError:
+        return
+    if _release(new) < _release(committed):
+        raise Refusal(
+            f"the cluster version has risen to {committed}, so this node cannot go back to {new}.\n"
+            f"That release cannot read the node's data any more. Keep {committed} or later."
+        )
+
+
 def check(new: str, previous: str, installed: str = "") -> str:
     """Raise Refusal, or return a notice, which may be empty."""
+    _check_not_going_back(new)
     is_repair = _release(installed) == _release(new)
     daemon_socket = os.environ.get("TOTEMD_SOCKET") or DAEMON_SOCKET
     running = _programs_of(_daemon_unit(), daemon_socket, ask_daemon, is_repair=is_repair)

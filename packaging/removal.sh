@@ -198,14 +198,6 @@ take_stopped_units() {
     rm "$stopped_by_removal"
 }
 
-# Release 0.4.0 did not write the scripts that keep the table without Python.
-refresh_firewall() {
-    if has_firewall && runs totemd-firewall.timer; then
-        rm -f /run/totemd-firewall/settled
-        systemctl start totemd-firewall.service 2>/dev/null || true
-    fi
-}
-
 # save_firewall_units DIRECTORY
 save_firewall_units() {
     for unit in $firewall_units; do

@@ -1,4 +1,4 @@
-"""The packages of the work tree and of the releases, each built once."""
+"""The packages of the work tree and of the previous release, each built once."""
 
 import re
 from collections.abc import Iterator
@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from debs import build, ran
 
+from totemd import __version__
+from totemd.releases import CURRENT, PREVIOUS
 from totemd_lab.booted import BootedCluster
 from totemd_lab.released import NoHistoryError, extract_source
 from totemd_lab.requirements import refuse
@@ -15,7 +17,10 @@ from totemd_lab.requirements import refuse
 
 @pytest.fixture(scope="session")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Return the packages by name, plus "newer": totemd with a higher version number."""
+    """Return the packages by name, and two more of totemd.
+
+    "newer" has a higher version number. "next" also checks the running programs as the next release would.
+    """
     output = tmp_path_factory.mktemp("deb")
     done = build(OUTPUT=str(output), COMPILE="0")
     if done.returncode and re.search("Failed to establish a new connection|python3-venv", done.stderr):
@@ -28,6 +33,11 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     control.write_text(re.sub("^Version: .*", "Version: 9999", control.read_text(), flags=re.MULTILINE))
     found["newer"] = output / "newer.deb"
     ran("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, found["newer"])
+    preinst = tree / "DEBIAN/preinst"
+    following = CURRENT._replace(minor=CURRENT.minor + 1)
+    preinst.write_text(preinst.read_text().replace(f" {__version__} {PREVIOUS} ", f" {following}.0 {CURRENT} "))
+    found["next"] = output / "next.deb"
+    ran("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, found["next"])
     return found
 
 

@@ -1,4 +1,4 @@
-"""The installers' refusal to skip a release, against daemons of the real releases. test_deb.py runs the installers."""
+"""The installers' refusal to skip a release, or to go back too late. test_deb.py runs the installers."""
 
 import importlib.util
 import socket
@@ -10,11 +10,13 @@ import msgpack
 import pytest
 
 from totemd import __version__
+from totemd.host.state import DEFAULT_STATE_DIR
 from totemd.releases import CURRENT, PREVIOUS
+from totemd.services.cluster_version import COMMITTED_FILE
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback import LoopbackCluster, Witness
 from totemd_lab.namespaces import NamespaceCluster
-from totemd_lab.released import PRESENT, PREVIOUS_RELEASE, RELEASES, ROOT, NoHistoryError, install_released
+from totemd_lab.released import PRESENT, PREVIOUS_RELEASE, ROOT, NoHistoryError, install_released
 from totemd_lab.requirements import refuse
 from totemd_lab.waiting import wait_for
 
@@ -42,6 +44,7 @@ def install(succeeding, monkeypatch, tmp_path, capsys):
     def install(daemon=tmp_path / "d", witness=tmp_path / "w", versions=(__version__, PREVIOUS), installed=""):
         monkeypatch.setenv("TOTEMD_SOCKET", str(daemon))
         monkeypatch.setattr(check_upgrade, "WITNESS_SOCKET", str(witness))
+        monkeypatch.setattr(check_upgrade, "COMMITTED_FILE", str(tmp_path / COMMITTED_FILE))
         status = check_upgrade.main(*map(str, versions), installed)
         return status, capsys.readouterr().err
 
@@ -56,8 +59,30 @@ def python_of(commit):
         refuse(str(error))
 
 
+def versions(steps):
+    """Return the release that many steps after this one, and its predecessor."""
+    return [CURRENT._replace(minor=CURRENT.minor + step) for step in (steps, steps - 1)]
+
+
 def test_the_scripts_know_the_previous_release():
     assert subprocess.check_output([ROOT / "packaging/version", "--previous"], text=True) == f"{PREVIOUS}\n"
+
+
+@pytest.mark.parametrize(
+    ("committed", "new", "status"),
+    [
+        ("0.8\n", "0.7.9", 1),
+        ("0.10\n", "0.9.0", 1),
+        ("0.8\n", "0.8.0.dev0", 0),
+        ("0.9\n", "0.10.0", 0),
+        ("\0", "0.7.0", 0),
+    ],
+)
+def test_a_stopped_host_does_not_go_back_to_before_the_cluster_version(install, tmp_path, committed, new, status):
+    assert f"{DEFAULT_STATE_DIR}/{COMMITTED_FILE}" == check_upgrade.COMMITTED_FILE
+    (tmp_path / COMMITTED_FILE).write_text(committed)
+    found, text = install(versions=(new, "0.6"))
+    assert (found, "cannot go back" in text) == (status, bool(status))
 
 
 def test_every_form_of_msgpack_is_decoded():
@@ -97,20 +122,20 @@ def test_a_program_that_runs_without_answering_is_an_obstacle(install, succeedin
 
 @pytest.fixture
 def beside(install, monkeypatch):
-    """Install 0.7.1 beside a daemon of version `own`. The peer "" is a totemd that names none; None is corosync."""
+    """Install 0.7.1 beside a daemon of version `own`. The peer None is corosync."""
 
     def beside(own, peer, programs=()):
-        members = [
-            {"nodeid": 1, "name": "hake", "local": True, "version": own},
-            {"nodeid": 2, "name": "ling", "local": False, "version": peer or ""},
+        daemons = [
+            {"nodeid": nodeid, "name": name, "part": "totemd", "version": version, "is_present": True}
+            for nodeid, name, version in ((1, "hake", own), (2, "ling", peer))
+            if version
         ]
-        status = {"version": own, "members": members, "cluster_version": {"programs": programs}}
-        record = {"nodeid": 2, "capabilities": [] if peer is None else ["totemd"]}
+        status = {"nodeid": 1, "version": own, "cluster_version": {"programs": [*daemons, *programs]}}
 
         def ask(path, *requests):
             if path == check_upgrade.WITNESS_SOCKET:
                 raise FileNotFoundError
-            return [{}, {"ok": status}, {"ok": {"members": [record]}}]
+            return [{}, {"ok": status}]
 
         monkeypatch.setattr(check_upgrade, "_ask", ask)
         return install(versions=("0.7.1", "0.6"))
@@ -121,13 +146,13 @@ def beside(install, monkeypatch):
 def test_a_host_changes_its_release_only_beside_neighbouring_ones(beside):
     near = ["0.6.3", "0.7.0", "0.8.0.dev0", "1.0.0"]
     far = ["0.5.9", "0.9.0", "0.70.0", "1.1.0"]
-    for own, peer in product(near + far, [*near, *far, "", None]):
+    for own, peer in product(near + far, [*near, *far, None]):
         names_host = own in far
-        names_peer = peer in [*far, ""] and own != "0.7.0"
+        names_peer = peer in far and own != "0.7.0"
         status, text = beside(own, peer)
         assert status == int(names_host or names_peer), (own, peer)
         assert ("this host's daemon runs" in text) == names_host, (own, peer)
-        assert ("the daemon of ling runs" in text) == names_peer, (own, peer)
+        assert ("totemd on ling runs" in text) == names_peer, (own, peer)
 
 
 def test_other_programs_are_obstacles_while_they_are_present(beside):
@@ -155,44 +180,39 @@ def test_a_refusal_names_both_ways_forward(beside, succeeding):
 
 @pytest.mark.root
 @pytest.mark.corosync
-@pytest.mark.parametrize("commit", RELEASES[:-1], ids=lambda commit: commit[:7])
-def test_an_older_member_is_an_obstacle_but_corosync_is_not(install, commit, tmp_path_factory):
-    with NamespaceCluster(tmp_path_factory.mktemp("c"), "TTTC", RingSettings()) as lab:
-        older, previous, present, _ = lab.nodes
-        older.python = python_of(commit)
+def test_a_member_two_releases_back_is_an_obstacle_but_corosync_is_not(install, tmp_path_factory):
+    with NamespaceCluster(tmp_path_factory.mktemp("c"), "TTC", RingSettings()) as lab:
+        previous, present, _ = lab.nodes
         previous.python = python_of(PREVIOUS_RELEASE)
         lab.start()
         lab.wait_formed()
-        for node, obstacle in ((older, "this host's daemon runs 0."), (previous, "the daemon of n1 runs")):
-            status, text = install(node.socket)
+        for node, obstacle in ((previous, "this host's daemon runs 0."), (present, "totemd on n1 runs")):
+            assert install(node.socket) == (0, "")
+            status, text = install(node.socket, versions=versions(1))
             assert (status, text.count(" runs ")) == (1, 1), text
             assert obstacle in text
-        assert install(present.socket) == (0, "")
-        older.stop()
+        previous.stop()
         lab.wait_formed(lab.nodes[1:])
-        assert install(previous.socket) == (0, "")
+        assert install(present.socket, versions=versions(1)) == (0, "")
 
 
 @pytest.mark.slow
 @pytest.mark.realtime
-@pytest.mark.parametrize("commit", RELEASES[2:], ids=lambda commit: commit[:7])
-def test_an_older_witness_is_an_obstacle(install, commit, tmp_path_factory):
-    with Witness(tmp_path_factory.mktemp("w"), python_of(commit)) as witness:
-        status, text = install(witness=witness.state / "witness.sock")
-    is_older = commit != PREVIOUS_RELEASE
-    assert (status, "this host's witness runs 0." in text) == (int(is_older), is_older)
+def test_a_witness_two_releases_back_is_an_obstacle(install, tmp_path_factory):
+    with Witness(tmp_path_factory.mktemp("w"), python_of(PREVIOUS_RELEASE)) as witness:
+        assert install(witness=witness.state / "witness.sock") == (0, "")
+        status, text = install(witness=witness.state / "witness.sock", versions=versions(1))
+    assert status == 1
+    assert "this host's witness runs 0." in text
 
 
 @pytest.mark.slow
 @pytest.mark.realtime
 def test_other_releases_are_installed_over_this_one(install, tmp_path_factory):
-    def versions(steps):
-        return [CURRENT._replace(minor=CURRENT.minor + step) for step in (steps, steps - 1)]
-
     with LoopbackCluster(tmp_path_factory.mktemp("n"), PRESENT.python) as cluster:
         (hake,) = cluster.form("hake")
         assert [install(hake.socket, versions=versions(steps))[0] for steps in range(-2, 3)] == [1, 0, 0, 0, 1]
-        assert "Downgrade" in install(hake.socket, versions=versions(-2))[1]
+        assert "Install the release that they run" in install(hake.socket, versions=versions(-2))[1]
         hake.store.python = python_of(PREVIOUS_RELEASE)
         cluster.start_stores()
         wait_for("the refusal", lambda: "totemd-files on hake" in install(hake.socket, versions=versions(1))[1], 5)

@@ -140,13 +140,7 @@ def test_a_running_node_on_other_disks_is_repaired_and_purged(debs_of, room, rel
     for place in mounted:
         machine.must("sh", "-ec", f"mount --mkdir -t tmpfs -o mode=755 disk {place}; mkdir -m 700 {place}/lost+found")
     slowly(machine, *INSTALL, *debs_of(machine, release, ["totemd"]))
-    if release == "previous":
-        # It takes the mount point for the sign of a store that an administrator has turned off.
-        machine.must("systemctl", "enable", "totemd-files")
     add_service_and_firewall(room)
-    if release == "previous":
-        # Its firewall empties the directory while it is off.
-        machine.must("mkdir", "-p", "/var/lib/totemd-firewall/lost+found")
     room.shell("hake", "echo kept >/etc/totemd/shared/file")
     (package,) = debs_of(machine, "present", ["totemd"])
 
@@ -198,13 +192,14 @@ def test_a_missing_program_skips_no_check(debs_of, room):
     slowly(machine, *INSTALL, new)
     machine.must("systemctl", "enable", "--now", "totemd", "totemd-files")
     machine.must("systemctl", "start", *proxmox.MANAGERS)
+    room.wait("the version is committed", machine.path("/var/lib/totemd/cluster_version").exists)
     damage_with(machine, "no program")
 
     by_apt = refusal(machine, "apt-get", "remove", "--yes", "totemd")
     assert "Removing totemd" not in by_apt
     for text in (by_apt, refusal(machine, "dpkg", "--remove", "totemd")):
         assert all(unit in text for unit in proxmox.MANAGERS), text
-    assert "--payload" in refusal(machine, *APT_INSTALL, "--allow-downgrades", old)
+    assert "cannot go back" in refusal(machine, *APT_INSTALL, "--allow-downgrades", old)
     assert "the totemd package is installed" in refusal(machine, UNINSTALL, "--purge")
     assert "--reinstall" in refusal(machine, "dpkg-reconfigure", "totemd")
 

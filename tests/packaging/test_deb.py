@@ -8,7 +8,7 @@ import time
 import tomllib
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import groupby
+from itertools import count, groupby
 from pathlib import Path
 
 import pytest
@@ -29,7 +29,7 @@ from debs import (
 )
 
 from totemd import __version__
-from totemd.releases import PREVIOUS
+from totemd.releases import CURRENT, PREVIOUS
 from totemd_lab.booted import BootedCluster, BootedNode
 from totemd_lab.booted.image import Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
@@ -38,7 +38,7 @@ from totemd_lab.judges.holders import Holders, copies
 from totemd_lab.judges.outages import Observer
 from totemd_lab.judges.probes import INTERVAL_S, IPV4
 from totemd_lab.judges.writes import lost_writes, read_reports
-from totemd_lab.released import FIFTH_RELEASE, FOURTH_RELEASE, PREVIOUS_RELEASE
+from totemd_lab.released import PREVIOUS_RELEASE
 from totemd_lab.stack import proxmox
 from totemd_lab.waiting import wait_until
 
@@ -95,11 +95,9 @@ esac
 """
 """A resource agent that reports each start and stop, with the password that it was given."""
 AGENT_FILE = f"""\
-# The web authority of a totemd cluster. Not for API tokens.
 lab:Login
 password="{PASSWORD}"
 """
-"""The first line is how 0.4.0 marks a secret."""
 FENCER = """\
 [Unit]
 PartOf=corosync.service
@@ -541,11 +539,10 @@ def test_guards_and_firewall_outlive_the_package_and_python(packages, build_rele
         assert_protected(room)
 
         room.shell("hake", REPAIR_PYTHON)
-        for package in (new, old, new):
-            machine.must(*INSTALL, package)
-            assert has_table(machine)
-            machine.wait_active("app")
-            assert "applied" in room.shell("hake", "totemctl firewall apply && totemctl firewall status")
+        machine.must(*INSTALL, new)
+        assert has_table(machine)
+        machine.wait_active("app")
+        assert "applied" in room.shell("hake", "totemctl firewall apply && totemctl firewall status")
 
         room.shell("hake", BREAK_PYTHON)
         reboot(machine)
@@ -584,17 +581,17 @@ def installation(machine):
     return machine.must("sh", "-c", script), [machine.property(unit, "MainPID") for unit in units]
 
 
-def refusal_of(machine, *command):
+def refusal_of(machine, *command, reason="would skip a release"):
     before = installation(machine)
     status, text = machine.run(*command, timeout_s=100)
     assert status != 0
-    assert "would skip a release" in text
+    assert reason in text
     assert installation(machine) == before
     return text
 
 
 def test_a_release_is_skipped_only_with_all_nodes_stopped(packages, build_release, room):
-    (old,) = build_release(FOURTH_RELEASE).glob("build/totemd_*.deb")
+    (old,) = build_release(PREVIOUS_RELEASE).glob("build/totemd_*.deb")
     servers = NAMES[:2]
     for number, name in enumerate(NAMES, 1):
         machine = boot(room, number, 0, {"idle.service": "[Service]\nExecStart=sleep infinity\n"}, name)
@@ -605,10 +602,10 @@ def test_a_release_is_skipped_only_with_all_nodes_stopped(packages, build_releas
     room.add_witness("tope", via="hake")
     room.shell("hake", "totemctl service add idle --unit idle.service --prefer hake && totemctl files mkdir /kept")
 
-    assert "this host's witness runs 0.3.0" in refusal_of(tope, *INSTALL, put(tope, packages["totemd"]))
-    text = refusal_of(hake, "sh", "-c", with_apt(hake, packages))
-    assert "the daemon of ling runs 0.3.0" in text
-    assert f"upgrade every host to {PREVIOUS} first" in text
+    assert f"this host's witness runs {PREVIOUS}" in refusal_of(tope, *INSTALL, put(tope, packages["next"]))
+    text = refusal_of(hake, "apt-get", "install", "--yes", put(hake, packages["next"]))
+    assert f"totemd on ling runs {PREVIOUS}" in text
+    assert f"upgrade every host to {CURRENT} first" in text
 
     places = {"for each service": ["hake"], "on every node": servers, "on the witness, if there is one": ["tope"]}
     for step in re.findall("^  (.*)", text.partition("together:")[2].partition("Nothing")[0], re.MULTILINE):
@@ -620,37 +617,41 @@ def test_a_release_is_skipped_only_with_all_nodes_stopped(packages, build_releas
                 room.shell(name, command.replace("NAME", "idle"))
         else:
             for machine in room.nodes:
-                assert "Start this host only when" in machine.must(*INSTALL, put(machine, packages["totemd"]))
+                assert "Start this host only when" in machine.must(*INSTALL, put(machine, packages["next"]))
     assert room.shell("hake", "totemctl cluster nodes --versions").count(__version__) >= len(servers)
     assert sorted(room.node(name).property("idle", "ActiveState") for name in servers) == ["active", "inactive"]
     assert "kept" in room.shell("ling", "totemctl files ls /")
     room.wait_for_witness("hake")
 
 
-def test_the_release_between_counts_only_once_it_runs(packages, build_release, room):
-    """As corosync.service, the daemon is not restarted by an upgrade."""
-    machine = boot(room, 1, 1)
+def test_a_node_goes_back_until_the_cluster_version_rises(packages, build_release, room):
+    (old,) = build_release(PREVIOUS_RELEASE).glob("build/totemd_*.deb")
+    for number, name in enumerate(NAMES, 1):
+        machine = boot(room, number, 0, {"idle.service": "[Service]\nExecStart=sleep infinity\n"}, name)
+        machine.add_fuse()
+        machine.must("apt-get", "install", "--yes", put(machine, old))
+    hake, ling, tope = room.nodes
+    room.create_cluster(NAMES, failure_timeout_s=5)
+    room.shell("hake", "totemctl service add idle --unit idle.service --prefer hake")
+    go_back = ("apt-get", "install", "--yes", "--allow-downgrades", put(hake, old))
 
-    def released(commit, name="totemd"):
-        (package,) = build_release(commit).glob(f"build/{name}_*.deb")
-        return put(machine, package)
+    def install(machine, *command):
+        machine.must(*command, timeout_s=100)
+        room.wait_for_runner(machine.name, NAMES)
+        room.shell(machine.name, f"totemctl files wait && totemctl files mkdir /{next(numbers)}")
 
-    names = ("totemd", "totemd-corosync", "totemd-patroni")
-    # The host has no Patroni.
-    install = (*INSTALL, "--force-depends")
-    machine.must(*install, *(released(FIFTH_RELEASE, name) for name in names))
-    machine.must("systemctl", "start", "corosync.service")
-    machine.must(*INSTALL, released(PREVIOUS_RELEASE))
-    new = [put(machine, packages[name]) for name in names]
-    text = refusal_of(machine, *install, *new)
-    assert "this host's daemon runs 0.4.0" in text
-    assert "on every node: systemctl stop corosync" in text
-    without_the_package = "mount --bind /bin/false /usr/bin/dpkg-query && /lab/source/packaging/install"
-    assert refusal_of(machine, "unshare", "--mount", "sh", "-c", without_the_package) in text
+    numbers = count()
+    for machine in (hake, ling):
+        install(machine, "sh", "-c", with_apt(machine, packages))
+    install(hake, *go_back)
+    assert room.shell("hake", "totemctl files ls /").split()[:3] == ["0/", "1/", "2/"]
+    room.shell("hake", "totemctl service move idle hake")
 
-    machine.must("systemctl", "restart", "corosync.service")
-    assert "skip" not in machine.must(*install, *new)
-    assert "this downgrade skips a release" in machine.must(*install, released(FIFTH_RELEASE))
+    for machine in (hake, tope):
+        install(machine, "sh", "-c", with_apt(machine, packages))
+    committed = hake.path("/var/lib/totemd/cluster_version")
+    room.wait("the version is committed", lambda: committed.read_text() == f"{CURRENT}\n")
+    refusal_of(hake, *go_back, reason=f"the cluster version has risen to {CURRENT}")
 
 
 @contextmanager

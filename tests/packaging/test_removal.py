@@ -9,10 +9,8 @@ import pytest
 
 from totemd.firewall import fallback, nftables_unit, node
 from totemd.ha import host_files
-from totemd.ha.core.model.definitions import Resources
-from totemd.ha.service_file.writing import export
-from totemd.ha.settings import BLANK
-from totemd.record import replace
+from totemd.host.state import DEFAULT_STATE_DIR
+from totemd.services.cluster_version import COMMITTED_FILE
 
 LIBRARY = Path(__file__).parents[2] / "packaging/removal.sh"
 MOUNT = r"srv-my\x2ddata.mount"
@@ -84,9 +82,9 @@ def test_only_enabled_units_that_ran_are_resumed_and_only_once(call_booted, tmp_
 
 
 def write_hook(directory, library):
-    """Copy apt's hook, with this text as removal.sh, and with the claims in the working directory."""
+    """Copy apt's hook, with this text as removal.sh, and with the daemon's state in the working directory."""
     hook = directory / "deb/apt/check"
-    text = (LIBRARY.parent / "deb/apt/check").read_text().replace(str(host_files.CLAIMS), "claims")
+    text = (LIBRARY.parent / "deb/apt/check").read_text().replace(f"={DEFAULT_STATE_DIR}/", "=")
     hook.parent.mkdir(parents=True)
     host_files.update(hook, text, executable=True)
     (directory / LIBRARY.name).write_text(library)
@@ -113,44 +111,24 @@ def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_
 
 
 @pytest.mark.parametrize(
-    ("version", "payloads", "has_claims", "is_refused"),
+    ("committed", "version", "is_refused"),
     [
-        ("0.5.0", ("docker:shop",), False, True),
-        ("0.5.0", (), True, False),
-        ("0.5.0", None, True, True),
-        ("0.5.0", None, False, False),
-        ("0.6.0~dev0", ("docker:shop",), True, False),
-        ("0.10.0", ("docker:shop",), True, False),
+        ("0.7\n", "0.6.0", True),
+        ("0.10\n", "0.9.3+202701010000", True),
+        ("0.7\n", "0.7.0~dev0", False),
+        ("0.7\n", "0.10.0", False),
+        ("0.6\n", "0.6.0", False),
+        ("\0\0\0\0", "0.6.0", False),
+        (None, "0.6.0", False),
     ],
 )
-def test_apt_refuses_a_release_that_ignores_named_payloads(tmp_path, version, payloads, has_claims, is_refused):
-    """With `payloads` None, the store does not answer."""
-    hook = write_hook(tmp_path, LIBRARY.read_text() + "booted() { false; }\n")
-    if has_claims:
-        host_files.update(tmp_path / "claims/shop.service", "docker\tshop\n")
-    if payloads is not None:
-        definition = replace(BLANK, resources=Resources(("shop.service",)), payloads=payloads)
-        (tmp_path / "exported").write_text(export({"shop": definition}, {}))
-    host_files.update(tmp_path / "totemctl", "#!/bin/sh\ncat exported\n", executable=True)
-    plan = f"VERSION 2\n\ntotemd 0.6.0 > {version} /root/totemd.deb\n"
-    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
-    done = subprocess.run(["sh", hook], input=plan, text=True, cwd=tmp_path, env=environment, check=False)
-    assert done.returncode == is_refused
-
-
-@pytest.mark.parametrize("program", [None, ""], ids=["missing", "empty"])
-def test_apt_refuses_the_downgrade_of_a_running_store_without_totemctl(tmp_path, program):
-    hook = write_hook(tmp_path, LIBRARY.read_text() + UNIT_STATES + "dpkg() { false; }\n")
-    (tmp_path / "totemd-files.state").write_text("active")
-    for tool in ("cat", "grep", "ls", "timeout", "dirname"):
-        (tmp_path / tool).symlink_to(shutil.which(tool))
-    if program is not None:
-        (tmp_path / "totemctl").touch(0o755)
-    plan = "VERSION 2\n\ntotemd 0.6.0 > 0.5.0 /root/totemd.deb\n"
-    environment = {"PATH": str(tmp_path)}
-    done = subprocess.run([hook], input=plan, text=True, cwd=tmp_path, env=environment, capture_output=True)
-    assert done.returncode == 1
-    assert "cannot read the services" in done.stderr
+def test_apt_does_not_go_back_to_before_the_cluster_version(tmp_path, committed, version, is_refused):
+    hook = write_hook(tmp_path, LIBRARY.read_text())
+    if committed is not None:
+        (tmp_path / COMMITTED_FILE).write_text(committed)
+    plan = f"VERSION 2\n\ntotemd 0.7.1 > {version} /root/totemd.deb\n"
+    done = subprocess.run([hook], input=plan, text=True, cwd=tmp_path, capture_output=True, check=False)
+    assert (done.returncode, "cannot go back" in done.stderr) == (is_refused, is_refused)
 
 
 def test_apt_obeys_the_hook_but_works_without_it(tmp_path):
