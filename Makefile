@@ -22,14 +22,16 @@ LOCK_ARGS ?=
 # Where .venv-compiled keeps the compiler's output. Several clones can share the directory.
 TOTEMD_COMPILE_CACHE ?= build/compiled
 
-INSTALL := -m pip install --disable-pip-version-check --constraint constraints.txt
+# With LOCK=/dev/null, a new environment gets the newest libraries.
+LOCK := constraints.txt
+INSTALL := -m pip install --disable-pip-version-check --constraint $(LOCK)
 # Unlike that option, these also reach the compiler that pip installs.
 LOCKED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
 
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
 
-.PHONY: help demo test test-changed test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench simulate fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
+.PHONY: help demo test test-changed test-gate test-system test-all test-tutorial test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench simulate fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
@@ -128,6 +130,9 @@ test-all: SELECTION :=
 test-gate test-system test-all: .venv-compiled/installed test-bytecode
 	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(or $(WORKERS),5) $(SELECTION) $(PYTEST_ARGS)
 
+test-tutorial: $(VENV)/installed
+	$(BIN)/pytest --suite system tests/integration/systemd/test_admin_tutorial.py $(PYTEST_ARGS)
+
 debian-image: $(VENV)/installed
 	PYTHONPATH=tests/lab $(BIN)/python -c 'from totemd_lab.kernels.image import build_debian; build_debian()'
 
@@ -214,4 +219,4 @@ image-test: test-bytecode
 	$(BIN)/pytest --suite system tests/image $(PYTEST_ARGS)
 
 clean:
-	rm -rf $(VENV) .venv-compiled .venv-default build/compiled build/man build/completion build/site build/mutate build/kernels build/image build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled .venv-default .venv-newest build/compiled build/man build/completion build/site build/mutate build/kernels build/image build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

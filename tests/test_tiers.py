@@ -55,8 +55,8 @@ def collected(*arguments):
 @pytest.mark.slow
 def test_the_full_tier_runs_every_test_once():
     commands = pytest_arguments("--full")
-    (repetition,) = pytest_arguments("--part", "debian13")
-    commands.remove(repetition)
+    for repetition in pytest_arguments("--part", "debian13", "newest"):
+        commands.remove(repetition)
     tests = [test for arguments in commands for test in collected(*arguments)]
     assert sorted(tests) == sorted(collected())
     assert {ROOT / test.partition("::")[0] for test in tests} == set(ROOT.glob("tests/**/test_*.py"))
@@ -111,6 +111,15 @@ def test_each_requirement_is_locked_for_each_python_of_the_forge(python):
     for wanted in applicable(project["dependencies"] + extras):
         version = locked.get(canonicalize_name(wanted.name))
         assert wanted.name == "totemd" or (version and version in wanted.specifier), f"run `make lock` for {wanted}"
+
+
+def test_one_part_has_the_newest_libraries():
+    done = run("bash", ".ci/run", "--dry-run", "--part", "newest")
+    assert "constraints.txt" not in done.stdout
+    basic, tutorial = [line for line in done.stdout.splitlines() if "/pytest " in line]
+    assert basic.startswith(".venv-newest/bin/pytest -n 4 --suite basic")
+    assert tutorial.startswith(".venv-newest/")
+    assert "test_admin_tutorial.py" in tutorial
 
 
 def test_the_forge_runs_every_part():

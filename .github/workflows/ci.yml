@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["basic", "components", "rings", "services", "disasters", "hosts", "releases", "debian13", "image", "kernels"]' || '["short"]') }}
+        part: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["basic", "components", "rings", "services", "disasters", "hosts", "releases", "debian13", "newest", "image", "kernels"]' || '["short"]') }}
     timeout-minutes: ${{ matrix.part == 'short' && 40 || 120 }}
     container:
       # The tests compare totemd with Debian 12's corosync. They need privileges for namespaces and FUSE mounts,

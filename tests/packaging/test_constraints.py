@@ -33,6 +33,6 @@ def test_the_source_distribution_has_the_constraints():
 def test_no_series_of_hypercorn_after_the_locked_one_is_allowed():
     web = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["web"]
     (allowed,) = [each.specifier for each in map(Requirement, web) if each.name == "hypercorn"]
-    tested = Version(dict(locked())["hypercorn"])
+    tested = max(Version(version) for name, version in locked() if name == "hypercorn")
     assert tested in allowed
     assert f"{tested.major}.{tested.minor + 1}" not in allowed

@@ -10,7 +10,6 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, replace
 from errno import EADDRINUSE, EIO, errorcode
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, cast
@@ -184,8 +183,6 @@ class Daemon:
                 logger.log("warning", "MAIN", self._state.warning)
             if managed is not None:
                 self._stored_changes = managed.open(configuration)
-                # The library imports this when a new key arrives, and a lack of descriptors would then be fatal.
-                import_module("cryptography.hazmat.backends.openssl.backend")
             self._knet = self._make_knet()
             self._seal = self._make_seal()
             self._opened = opened.pop_all()

@@ -93,6 +93,13 @@ def seal_boxes(
     return boxes
 
 
+def load_key_exchange() -> None:
+    """Make the library load what it imports on first use. A lack of descriptors at a key rotation would be fatal."""
+    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+    X25519PrivateKey.generate()
+
+
 def _exchange(private_key: bytes, public_key: bytes) -> bytes:
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 

@@ -1,15 +1,17 @@
 """A host's use of CPU, memory and disks, as the web UI shows it."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
-from jinja2.filters import do_filesizeformat
+from jinja2 import Environment
 
 from totemd.client.records import HostFacts
 from totemd.diagnosis.names import counted
 from totemd.record import record
 
 HIGH_PERCENT: Final = 90
+
+_file_size: Final[Callable[..., str]] = Environment().filters["filesizeformat"]
 
 
 @record
@@ -35,5 +37,5 @@ def gauges(host: HostFacts | None) -> Iterator[Gauge]:
     sizes += [("Disk", disk.total_bytes, disk.free_bytes, f" for {disk.path}") for disk in host.disks]
     for kind, total, free, place in sizes:
         if total and free is not None:
-            detail = f"{do_filesizeformat(free, binary=True)} of {do_filesizeformat(total, binary=True)} free{place}"
+            detail = f"{_file_size(free, binary=True)} of {_file_size(total, binary=True)} free{place}"
             yield Gauge(kind, 100 * (1 - free / total), detail)

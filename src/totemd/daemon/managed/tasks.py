@@ -29,7 +29,7 @@ from totemd.daemon.managed.proposals import Proposer
 from totemd.daemon.witness.client import WitnessClient, node_name_of
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.logs import Logger
-from totemd.managed.boxes import open_box
+from totemd.managed.boxes import load_key_exchange, open_box
 from totemd.managed.change import Change, box_context
 from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.managed.node_status import joining_votes
@@ -84,6 +84,7 @@ class Managed:
         as a damaged file or a node uuid that is not this host's.
         """
         check_identity(configuration, self.identity)
+        load_key_exchange()
         self._own.follow(configuration.local.public_key)
         keyfile = None if configuration.seal is None else Path(configuration.seal.keyfile)
         self._files = ConfigurationFiles(

@@ -7,6 +7,7 @@ from math import inf
 from typing import Any, Final, cast
 
 import trio
+from hypercorn.events import Closed
 from hypercorn.trio.tcp_server import TCPServer
 
 RESPONSE_S: Final = 1.0
@@ -73,5 +74,7 @@ class Connection(TCPServer):
 
     async def _read_data(self) -> None:
         await super()._read_data()
-        # Otherwise a connection that the client has closed keeps its descriptor until the idle timer expires.
+        # Hypercorn 0.19 would wait for the response, which a stream of events never ends.
+        await self.protocol.handle(Closed())
+        # Before 0.19, a connection that the client has closed would keep its descriptor until the idle timer expires.
         await self.idle_task.stop()
