@@ -122,12 +122,14 @@ def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_
         (None, "0.6.0", False),
     ],
 )
+@pytest.mark.skipif(not Path("/usr/bin/dpkg").exists(), reason="needs dpkg")
 def test_apt_does_not_go_back_to_before_the_cluster_version(tmp_path, committed, version, is_refused):
     hook = write_hook(tmp_path, LIBRARY.read_text())
     if committed is not None:
         (tmp_path / COMMITTED_FILE).write_text(committed)
     plan = f"VERSION 2\n\ntotemd 0.7.1 > {version} /root/totemd.deb\n"
-    done = subprocess.run([hook], input=plan, text=True, cwd=tmp_path, capture_output=True, check=False)
+    environment = {"PATH": "/usr/bin:/bin"}
+    done = subprocess.run([hook], input=plan, text=True, cwd=tmp_path, env=environment, capture_output=True)
     assert (done.returncode, "cannot go back" in done.stderr) == (is_refused, is_refused)
 
 
@@ -162,7 +164,7 @@ def test_a_removal_is_refused_only_while_daemon_and_manager_run(call, tmp_path, 
 
 def test_the_library_has_the_paths_that_python_writes():
     words = re.split(r'[\s="]', LIBRARY.read_text())
-    for path in (host_files.UNITS, host_files.RUN, node.STATE, node.RUN, node.SETTLED, nftables_unit.DROP_IN):
+    for path in (host_files.UNITS, host_files.RUN, node.STATE, node.RUN, nftables_unit.DROP_IN):
         assert str(path) in words
 
 

@@ -8,7 +8,6 @@ from functools import partial
 import pytest
 import trio
 import trio.testing
-from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
@@ -40,7 +39,7 @@ async def race(closer, is_reused, lead_ticks):
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     client = await trio.testing.open_stream_to_socket_listener(listener)
     async with listener, client, trio.open_nursery() as nursery:
-        connection = Connection(ASGIWrapper(application), config, WorkerContext(None), {}, await listener.accept())
+        connection = Connection(application, config, WorkerContext(None), {}, await listener.accept())
         nursery.start_soon(connection.run)
         if is_reused:
             await client.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -192,7 +192,6 @@ def _handler(application: Any) -> Callable[[Any], Awaitable[None]]:
     """Return a function that serves one connection with an ASGI application."""
     from hypercorn.config import Config
     from hypercorn.trio.worker_context import WorkerContext
-    from hypercorn.utils import wrap_app
 
     from totemd.web.http.connection import Connection
 
@@ -201,8 +200,8 @@ def _handler(application: Any) -> Callable[[Any], Awaitable[None]]:
     config.read_timeout = READ_TIMEOUT_S
     config.include_server_header = False
     config.loglevel = "WARNING"
-    wrapped, context = wrap_app(application, config.wsgi_max_body_size, "asgi"), WorkerContext(None)
-    return lambda stream: Connection(wrapped, config, context, {}, stream).run()
+    context = WorkerContext(None)
+    return lambda stream: Connection(application, config, context, {}, stream).run()
 
 
 class Tokens:

@@ -25,7 +25,7 @@ class Connection(TCPServer):
         """Set this before closing the connection, so that no further request is started."""
         self._changing_until = -inf
 
-        async def unless_closing(scope: Any, receive: Any, send: Any, *rest: Any) -> None:
+        async def unless_closing(scope: Any, receive: Any, send: Any, *_: Any) -> None:
             async def receive_request() -> Any:
                 message = await receive()
                 if self.is_closing:
@@ -46,7 +46,7 @@ class Connection(TCPServer):
             # Hypercorn stops the idle timer before it gets here, so the connection cannot be closed as idle later.
             if not self.is_closing:
                 try:
-                    await app(scope, receive_request, respond, *rest)
+                    await app(scope, receive_request, respond)
                 finally:
                     self._changing_until = -inf
 
