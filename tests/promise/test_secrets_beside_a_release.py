@@ -21,12 +21,16 @@ def files_with_password(directory):
 def test_replicas_stay_equal_and_a_returning_node_erases(previous_release, tmp_path_factory):
     directory = tmp_path_factory.mktemp("d")
     with (
-        cluster_with_files(directory, PRESENT, "hake", "ling", "tope") as cluster,
+        # The daemons keep the previous release, so that the cluster version is not committed.
+        cluster_with_files(directory, previous_release, "hake", "ling", "tope") as cluster,
         Session(None, str(cluster.stores[0].socket), token=None) as session,
     ):
         hake, ling, tope = cluster.stores
-        files = session.store
+        for store in cluster.stores:
+            store.stop_cleanly()
+        start_stores(cluster.stores, PRESENT)
         check_equal(cluster.stores)
+        files = session.store
         files.change([{"do": "directory", "path": "/vault", "mode": 0o770, "group": "staff", "secret": True}])
         tope.stop_cleanly()
         start_stores([tope], previous_release)

@@ -28,7 +28,7 @@ QUOTAS: Final = "/totemd-quotas"
 WEB: Final = "/totemd-web"
 WEB_KEY: Final = "/private/totemd-web-authority.pem"
 WEB_FEATURE: Final = "web_certificates"
-"""The store's feature of signing certificates with WEB_KEY, and guarding it."""
+"""Listed in the store's hello. Release 0.6 reads this; it goes with the next release."""
 
 SECRET_LABEL: Final = b"# The web authority of a totemd cluster. Not for API tokens.\n"
 """A file that begins with this line is secret, even without the attribute."""

@@ -1,14 +1,18 @@
-"""The store's posts to a daemon that reads more slowly than the store writes."""
+"""The store's connection to a daemon that is too old, or reads more slowly than the store writes."""
 
 import socket
 import tempfile
 from random import Random
 
 import pytest
+import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from fake_daemon import FakeDaemon
+from totemd.client.errors import ProtocolError
 from totemd.files.store.daemon import Daemon
+from totemd.files.store.readiness import Readiness
 from totemd.ipc.native.frames import FrameDecoder
 
 pytestmark = pytest.mark.realtime
@@ -54,3 +58,17 @@ def test_posts_arrive_intact_and_in_order_despite_partial_writes(posts, seed):
         daemon.close()
     assert arrived == [data for data, _ in wanted]
     assert not calls.wants_room
+
+
+@pytest.mark.trio
+async def test_a_daemon_before_the_previous_release_is_refused(tmp_path):
+    """FIL-38."""
+    fake = FakeDaemon(tmp_path / "daemon.sock")
+    fake.version = "0.5.0"
+    with fake:
+        async with trio.open_nursery() as nursery:
+            await nursery.start((readiness := Readiness()).run)
+            with pytest.raises(ProtocolError, match="restart totemd"):
+                async with Daemon(str(fake.path), readiness, print, lambda: None):
+                    pass
+            nursery.cancel_scope.cancel()

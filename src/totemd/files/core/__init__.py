@@ -6,8 +6,5 @@ the daemon's process groups and clients.
 
 from typing import Final
 
-SLICES: Final = "files.slices"
-"""The entry in the member record by which a store of release 0.4 is recognized."""
-
 VERSION_ENTRY: Final = "files.version"
 """The entry in the member record with the version of the node's store."""

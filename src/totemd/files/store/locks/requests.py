@@ -28,6 +28,7 @@ from totemd.ipc.native.arguments import BYTES, Argument, Arguments, Kind, intege
 from totemd.limits import CPG_NAME_MAX
 
 LOCK_FEATURES: Final = "lock_tickets", "candidates"
+"""Listed in the hello. Release 0.6 reads this; it goes with the next release."""
 
 USER_LOCKS_MAX: Final = 1000
 """Maximum number of locks and leases that one non-root user may hold, so that no user can fill the lock table."""
