@@ -19,7 +19,7 @@ INTEGER_MAX: Final = 2**63 - 1
 _REPORT_ENTRIES: Final = "services"
 """Most values in this field are the same on all nodes, and in a node's next report."""
 _CONDITIONS: Final = "conditions"
-"""Other fields of a report repeat this one, so it is left out if it has a value that only a later release knows."""
+"""It is left out if it has a value that only a later release knows, since the rest of a report must still count."""
 _REMEMBERED_MAX: Final = 4096
 _REMEMBERED_LENGTH_MAX: Final = 1000
 
@@ -34,7 +34,6 @@ _OMITTED_IF_DEFAULT: Final = (
     "escapes",
     "fencing",
     "fixed_startup",
-    "has_aliases",
     "has_receiver",
     "is_sole_candidate",
     "is_unchecked",
@@ -47,7 +46,6 @@ _OMITTED_IF_DEFAULT: Final = (
     "migration_bandwidth_mbit",
     "migration_network",
     "migration_timeout_s",
-    "needs_record",
     "needs_stop_command",
     "payloads",
     "ran_with",
@@ -58,9 +56,10 @@ _OMITTED_IF_DEFAULT: Final = (
     "unloadable_runs",
     "was_present",
 )
-"""Fields that an earlier release lacks, or that would bloat reports.
+"""Fields that are written only if they are set.
 
-Both releases must encode a definition as the same bytes, which `ha.store.steering` compares.
+The previous release must encode a definition and the policy as the same bytes, which `ha.store.steering` compares.
+So a new field of those belongs here, and no other may be added or removed.
 """
 
 
@@ -79,7 +78,7 @@ def encode_tersely(document: Any) -> bytes:
 
 
 def padded(encoded: bytes) -> bytes:
-    """Pad a result of `encode` with spaces to a multiple of BLOCK_BYTES, as release 0.5 did with all documents.
+    """Pad a result of `encode` with spaces to a multiple of BLOCK_BYTES.
 
     An election's file is an application's, and has no reserved room. Padded, it can be updated in full files.
     """

@@ -232,8 +232,8 @@ WITNESS_CONNECTIONS_PER_NODE_MAX: Final = 2
 SERVICES_MAX: Final = 1024
 """The maximum number of highly available services in a cluster. A node's report on all of them is one file."""
 
-EARLIER_SERVICES_MAX: Final = 100
-"""The same up to release 0.4, whose programs ignore any further services."""
+FEW_SERVICES_MAX: Final = 100
+"""Up to this many services, a report is always written whole, and the result of a change shows them all."""
 
 SERVICE_RELATIONS_MAX: Final = 100
 """The maximum number of services that one service starts after, or is kept apart from."""
@@ -252,7 +252,7 @@ SERVICE_LOG_LINE_MAX: Final = 300
 """The maximum number of characters in each of the log lines that are kept of a service's failure."""
 
 UNIT_LOG_LINES: Final = 10
-"""The number of lines that a node gives of a unit's log by default, and that release 0.5.0 always gives."""
+"""The number of lines that a node gives of a unit's log by default."""
 UNIT_LOG_LINES_MAX: Final = 1000
 
 SERVICE_PARTS_MAX: Final = 64

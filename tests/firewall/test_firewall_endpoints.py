@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from totemd.client.errors import Refused
-from totemd.firewall.endpoints import cut_off
+from totemd.errors import OperatorError
+from totemd.firewall.endpoints import cut_off, endpoints
 from totemd.firewall.status import Opening, Report
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.reports import Exposure, Fitness, Listener, Mirror
@@ -65,3 +66,22 @@ def test_a_mirror_is_cut_off_if_both_its_ends_are_closed(ports, closed):
     files = SimpleNamespace(get=lambda _: SimpleNamespace(data=b""))
     results = cut_off(files, shared, [SimpleNamespace(nodeid=1, state="member")], snapshot)
     assert [(cut.resource, cut.ports) for cut in results] == closed
+
+
+def test_a_definition_that_is_not_utf_8_is_named_but_does_not_break_the_health_check():
+    def get(path):
+        if path != "/guests/app.podman":
+            raise Refused("not_found", path)
+        return SimpleNamespace(data=b"--publish=80:90 # caf\xe9")
+
+    snapshot = SimpleNamespace(
+        definitions={"app": Definition(Resources(("ha-podman@app.service",)))},
+        owners={"app": SimpleNamespace(state="running", owner=SimpleNamespace(instance="a", nodeid=1))},
+        fitness={},
+    )
+    files = SimpleNamespace(get=get)
+    nodes = [SimpleNamespace(nodeid=1, state="member")]
+    with pytest.raises(OperatorError, match=r"app\.podman is not UTF-8"):
+        list(endpoints(files, nodes, snapshot))
+    shared = SimpleNamespace(is_enabled=True, version=7, report=lambda _: Report(7, "", True, OPENINGS))
+    assert cut_off(files, shared, nodes, snapshot) == ()

@@ -17,7 +17,6 @@ from totemd.ha import definitions, programs
 from totemd.ha.agents import ocf, parameters, resource
 from totemd.ha.core.model.definitions import Resources
 from totemd.ha.core.model.templates import Precursors
-from totemd.ha.runner.guests import review
 from totemd.ha.runner.scope import Request, resolve
 from totemd.ha.runner.watches import drivers
 from totemd.ha.settings import BLANK, with_values
@@ -143,12 +142,6 @@ def test_no_agent_runs_for_a_doubtful_author(agent, monkeypatch, author):
         assert "check the definition" in ocf.observe("a", True, Precursors()).obstacle
         with pytest.raises(definitions.Unsafe, match="check the definition"):
             resource.read("a")
-
-
-def test_the_released_review_yields_paths_and_texts_of_guests(monkeypatch):
-    store(monkeypatch, b"\0")
-    found = review.faults(["a.service", "ha-ocf@a.service", "ha-qemu@a.service"])
-    assert list(found) == [("/guests/a.qemu", "/guests/a.qemu is not UTF-8 text: line 1 contains a null byte")]
 
 
 def test_a_program_that_hangs_is_given_up():

@@ -13,8 +13,7 @@ from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner import checks, monitor
 from totemd.ha.runner.activation.supervising import Overseer
 from totemd.ha.runner.systemd import UnitState
-from totemd.ha.settings import BLANK, new_features, with_values
-from totemd.releases import Release
+from totemd.ha.settings import BLANK, with_values
 
 ADDRESS = with_values(BLANK, {"addresses": ("192.0.2.10/24",), "check_command": "probe"})
 SERVER = with_values(ADDRESS, {"units": ("a.service",)})
@@ -119,13 +118,6 @@ def test_an_invisible_recovery_gets_twice_the_time_at_each_attempt_on_any_node(k
     assert [patience_s(there, standbys=standbys) for _ in range(4)] == [480, 960, 1920, 3600]
     here.runs()
     assert patience_s(here) == 120
-
-
-@pytest.mark.parametrize(("old", "follow"), [(ADDRESS, FOLLOWS_COMMAND), (SERVER, "tcp://localhost:1")])
-def test_following_a_command_or_with_units_waits_for_the_upgrade(old, follow):
-    new = with_values(old, {"follow": follow})
-    assert max(feature.since for feature in new_features(old, new)) == Release(0, 5)
-    assert not list(new_features(new, new))
 
 
 class Program:

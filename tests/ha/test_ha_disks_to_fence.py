@@ -1,4 +1,4 @@
-"""Which disks a new definition lists, and when it gets the mode that release 0.4.0 rejects (OWN-28)."""
+"""Which disks a new definition lists (OWN-28)."""
 
 from itertools import product
 from types import SimpleNamespace
@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from totemd import __version__
 from totemd.client.errors import Refused
 from totemd.documents import encode
 from totemd.ha.admin import defining
@@ -28,7 +29,7 @@ ANSWERS = {1: Assessment(units=tuple(ManagedUnit(unit, disk="nfs" not in unit) f
 FAILURE = Assessment(problem="cannot examine the units")
 
 
-def view_of(stored, devices=(), version="0.5.0", reported=(), owner=None):
+def view_of(stored, devices=(), version=__version__, reported=(), owner=None):
     files = {f"{FENCE_DEVICES}/{nodeid}": (1, encode(FenceDevice("fence_test", 10))) for nodeid in devices}
     if stored:
         files[f"{DEFINITIONS}/db"] = 1, encode(stored)
@@ -51,11 +52,10 @@ def test_every_disk_is_listed_unless_it_has_been_failing_over_without_fencing():
         new = with_disks_to_fence(view_of(old, devices), "db", proposed, ANSWERS)
         lacks_device = len(devices) < 2
         assert new.disks_to_fence == (("b.mount",) if old is ONE_DISK and lacks_device else ("a.mount", "b.mount"))
-        assert (new.terms.mode == UNFENCED) == (lacks_device and not watchdog_s)
 
 
 def test_a_disk_stays_listed_until_an_allowed_node_has_examined_the_new_units():
-    old = replace(ONE_DISK, allow=(1,), disks_to_fence=("a.mount",), terms=Terms(mode=UNFENCED))
+    old = replace(ONE_DISK, allow=(1,), disks_to_fence=("a.mount",))
     proposed = replace(old, resources=Resources(("app.service",)))
     no_disk = Assessment(units=(ManagedUnit("app.service"),))
     no_unit_file = Assessment(units=(ManagedUnit("app.service", missing=True),))
@@ -72,40 +72,26 @@ def test_a_failed_examination_does_not_hide_a_disk_that_the_node_has_reported():
     assert new.disks_to_fence == ("a.mount",)
 
 
-def test_a_node_of_an_unknown_release_prevents_only_a_disk_without_fencing():
-    with pytest.raises(Refused, match="ling"):
-        with_disks_to_fence(view_of(None, (1,), ""), "db", TWO_DISKS, ANSWERS)
-    assert with_disks_to_fence(view_of(None, (1, 2), ""), "db", TWO_DISKS, ANSWERS).terms == Terms()
-
-
-def test_each_command_stores_the_mode_that_fits_all_disks_and_devices(monkeypatch):
+def test_a_command_stores_the_disks_and_ends_the_stored_mode_unfenced(monkeypatch):
     stored = None
-    devices = ()
 
     def write(access, decide, **_):
         nonlocal stored
         stored = decide(access.current_view()).get(f"{DEFINITIONS}/db", stored)
         return 1
 
-    monkeypatch.setattr(Access, "current_view", lambda _: view_of(stored, devices))
+    monkeypatch.setattr(Access, "current_view", lambda _: view_of(stored))
     monkeypatch.setattr(Access, "write", write)
     monkeypatch.setattr(defining, "assessed", lambda *_: ANSWERS)
     admin = Admin(None, None)
     admin.add("db", TWO_DISKS)
-    assert (stored.disks_to_fence, stored.terms.mode) == (("a.mount", "b.mount"), UNFENCED)
+    assert (stored.disks_to_fence, stored.terms.mode) == (("a.mount", "b.mount"), AUTOMATIC)
 
-    admin.acknowledge("db", ["mount:a.mount"])
-    assert stored.terms.mode == UNFENCED
-    admin.acknowledge("db")
-    assert stored.terms.mode == AUTOMATIC
-    admin.acknowledge("db", undo=True)
-    assert stored.terms.mode == UNFENCED
-
-    devices = (1, 2)
-    admin.account_for_fence_devices()
-    assert stored.terms.mode == AUTOMATIC
-    admin.account_for_fence_devices(without=2)
-    assert stored.terms.mode == UNFENCED
+    stored = before = replace(stored, terms=replace(stored.terms, mode=UNFENCED))
+    admin.add("db", TWO_DISKS)
+    assert stored == before
+    admin.add("db", replace(TWO_DISKS, prefer=(1,)), replaces=True)
+    assert (stored.disks_to_fence, stored.terms.mode) == (("a.mount", "b.mount"), AUTOMATIC)
 
 
 def test_a_pin_is_acknowledged_only_by_name_and_needs_no_report(monkeypatch):

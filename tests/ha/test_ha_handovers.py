@@ -144,10 +144,7 @@ def edit_record(cluster, name, **fields):
     cluster.documents[path] = replace(cluster.documents[path], **fields)
 
 
-@pytest.mark.parametrize("version", ["0.5.0", "0.6.0"])
-def test_a_file_starts_a_new_service_that_has_the_parts_of_a_stopped_one(cluster, version):
-    """The manual of release 0.5.0 renames a service this way."""
-    cluster.version = version
+def test_a_file_starts_a_new_service_that_has_the_parts_of_a_stopped_one(cluster):
     stop_web(cluster)
     assert cluster.apply(RENAMED + DB, prune=True) == {"www": "start", "web": "none"}
     assert cluster.started.keys() == {"www", "db"}
@@ -187,11 +184,6 @@ def test_the_wait_lasts_while_an_absent_owner_has_the_giver(cluster):
     assert cluster.definitions.keys() == {"web", "db"}
 
 
-def test_a_running_giver_is_refused_beside_an_older_node(cluster):
-    cluster.version = "0.5.0"
-    cluster.refuses(RENAMED + DB, "service stop web", prune=True, force=True)
-
-
 PAYLOADS = (UnitPayload("web.service", "docker:a", is_confirmed=True), UnitPayload("web.service", "docker:b"))
 
 
@@ -208,17 +200,10 @@ def test_a_new_service_inherits_the_pin_and_the_payloads_of_its_units(cluster):
     assert cluster.view().placement("www").eligibility.candidates == [1]
 
 
-@pytest.mark.parametrize("cause", ["the taker has a record", "older node"])
-def test_a_pin_that_cannot_pass_on_needs_an_acknowledgement(cluster, cause):
+def test_a_pin_that_cannot_pass_on_needs_an_acknowledgement(cluster):
     pin_web(cluster)
-    text = f'{DB}[service.www]\nunit = "web"\n'
-    if cause == "older node":
-        stop_web(cluster)
-        cluster.version = "0.5.0"
-    else:
-        text = SWAPPED
-    cluster.refuses(text, "unguarded:web.service", prune=True, force=True)
-    cluster.apply(f'{text}acknowledge = "unguarded:web.service"', prune=True)
+    cluster.refuses(SWAPPED, "unguarded:web.service", prune=True, force=True)
+    cluster.apply(f'{SWAPPED}acknowledge = "unguarded:web.service"', prune=True)
     assert ("web.service",) in cluster.started.values()
 
 

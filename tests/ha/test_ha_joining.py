@@ -13,8 +13,8 @@ pytestmark = pytest.mark.realtime
 @pytest.mark.parametrize(
     ("version", "requests", "error"),
     [
-        ("0.3.0", [], "upgrade and restart it"),
-        ("0.5.0", [RUNNER_VERSION_ENTRY, RUNNER_ENTRY, "cpg_join"], "unknown request 'cpg_join'"),
+        ("0.5.0", [], "upgrade and restart it"),
+        ("0.6.0", [RUNNER_VERSION_ENTRY, RUNNER_ENTRY, "cpg_join"], "unknown request 'cpg_join'"),
     ],
 )
 def test_a_runner_joins_only_through_a_recent_daemon_and_after_it_has_its_entries(tmp_path, version, requests, error):

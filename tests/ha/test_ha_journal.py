@@ -34,7 +34,7 @@ def test_the_last_lines_come_oldest_first(read, wanted, given):
     assert list(read(entries, LogInquiry(1, "a.service", wanted)).lines) == entries[-given:]
 
 
-def test_an_older_node_gets_ten_lines(read):
+def test_the_default_is_ten_lines(read):
     inquiry = decode(LogInquiry, b'{"nodeid": 1, "unit": "a.service"}')
     assert len(read(["line"] * 20, inquiry).lines) == 10
 

@@ -39,7 +39,6 @@ class Files(Access):
         self.contents = {path: (1, data) for path, data in service_files(2, 1).items()}
         self.edit(Definition, DEFINITION, resources=Resources(("ha-qemu@vm.service",)))
         self.answers = {1: Assessment(), 2: Assessment()}
-        self.refusal = ""
 
     def edit(self, kind, path, **changes):
         version, data = self.contents[path]
@@ -60,9 +59,7 @@ class Files(Access):
         ring = decode_status(replies["status"])
         nodes = [decode_reply(Node, node) for node in replies["nodes"]["nodes"]]
         replicas = [Replica(1, True), Replica(2, True)]
-        view = View(Snapshot(self.contents), ring, nodes, ring.service_runners, "", replicas)
-        view.version = SimpleNamespace(refusal=lambda feature: self.refusal)
-        return view
+        return View(Snapshot(self.contents), ring, nodes, ring.service_runners, "", replicas)
 
     current_view = view
 
@@ -146,13 +143,6 @@ def test_a_drain_is_refused_for_a_service_without_another_node_whatever_holds_it
     assert (refusal.value.code, POLICY in files.contents) == ("invalid", False)
 
 
-def test_live_is_refused_below_its_cluster_version(admin, files):
-    files.refusal = "needs 0.5"
-    for operation, subject in ((admin.move, NAME), (admin.drain, 1)):
-        with pytest.raises(Refused, match="needs"):
-            operation(subject, manner=Manner.LIVE)
-
-
 def test_live_is_stored_with_the_request_and_ends_with_the_drain(admin, files):
     assert admin.move(NAME, 2).changed
     assert admin.move(NAME, 2, manner=Manner.LIVE).changed
@@ -169,9 +159,8 @@ def test_live_is_stored_with_the_request_and_ends_with_the_drain(admin, files):
     ("source", "method"),
     [(Assessment(), "saved"), (Assessment(why_not_saved="full"), "shutdown"), (Assessment(problem="busy"), "unknown")],
 )
-def test_a_save_is_forecast_and_needs_no_new_release(admin, files, source, method):
+def test_a_save_is_forecast(admin, files, source, method):
     files.answers[1] = source
-    files.refusal = "needs 0.5"
     for operation, subject in ((admin.move, NAME), (admin.drain, 1)):
         (planned,) = operation(subject, manner=Manner.SAVE).plan
         assert planned.method == method

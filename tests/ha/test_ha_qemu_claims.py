@@ -132,7 +132,7 @@ class Cluster:
         del self.services[name]
 
     def forget_claims(self):
-        """Leave what release 0.5.0 would have left."""
+        """Leave guests that have run, but have no claims."""
         self.files.remove(claims.PATH)
 
     def admission(self, name):

@@ -306,7 +306,7 @@ def test_a_block_job_keeps_the_guest_unless_it_must_leave(nodes, monkeypatch):
 def test_only_the_target_resumes_the_copied_memory_and_only_once(nodes):
     nodes.migrate()
     assert not nodes.is_unwanted()
-    assert runs.read_note(nodes, "vm")[0].state, "release 0.4.0 would boot the guest"
+    assert runs.read_note(nodes, "vm")[0].state
     for other in (SOURCE, 3):
         with pytest.raises(OperatorError, match="node 2 has its memory"):
             nodes.start_on(other)
@@ -663,15 +663,6 @@ def test_a_receiver_that_dies_at_its_start_is_no_reason_to_save_the_guest(nodes,
         nodes.migrate()
 
 
-def test_a_request_of_release_0_5_for_the_memory_is_refused_and_costs_nothing(nodes):
-    nodes.migrate()
-    note = runs.read_note(nodes, "vm")
-    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", note[0].holder.ident), 1).verdict is Verdict.FAILED
-    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", "another"), 1).verdict is Verdict.GONE
-    assert runs.read_note(nodes, "vm") == note
-    assert nodes.start_on(TARGET)
-
-
 def test_the_target_drops_its_cache_of_a_disk_before_qemu_opens_that(nodes, monkeypatch):
     nodes.migrate()
     users_at_drops = []
@@ -724,7 +715,7 @@ def test_a_guest_that_release_0_5_has_started_moves_live_without_its_definition(
     assert nodes.start_on(TARGET)
 
 
-def test_an_order_of_release_0_5_gets_the_definition_as_the_sources_qemu_has_read_it(nodes, monkeypatch):
+def test_an_order_without_published_settings_gets_the_definition_as_the_sources_qemu_has_read_it(nodes, monkeypatch):
     monkeypatch.setattr(
         nodes.guest, "_ask", lambda to, order, wait_s: nodes.ask(to, replace(order, identity=""), wait_s)
     )

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd import __version__
 from totemd.admin.errors import CommandError
 from totemd.admin.service_files import node_names, with_node_ids
 from totemd.client.errors import Refused
@@ -17,19 +18,19 @@ from totemd.ha.admin import access
 from totemd.ha.admin.applying import submit_file
 from totemd.ha.admin.file_plan import FileProposal
 from totemd.ha.admin.operations import Admin
-from totemd.ha.core.model.inquiries import Assessment, Neighbour
+from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
 from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.service_file.reading import parse
 from totemd.ha.service_file.writing import export
-from totemd.ha.settings import BLANK, DEFAULTS, settings_of, with_values
+from totemd.ha.settings import BLANK, BY_KEY, DEFAULTS, settings_of, with_values
 from totemd.ha.status import View
 from totemd.ownership.migration import Manner
 from totemd.ownership.rules import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord, UnitPayload
 from totemd.record import replace
-from totemd.releases import ClusterVersion, ProgramVersion
+from totemd.releases import CURRENT, PREVIOUS, ClusterVersion, ProgramVersion
 from totemd.written import decode_text
 
 NAMES = {1: "hake", 2: "ling", 3: "1"}
@@ -40,7 +41,7 @@ DB = '[service.db]\nunit = "db"\n'
 class Cluster:
     """The services' files in memory. It stands in for `Access`, and for the nodes that are asked."""
 
-    def __init__(self, version="0.5.0"):
+    def __init__(self, version=__version__):
         self.version = version
         self.documents = {}
         self.transactions = []
@@ -156,12 +157,12 @@ VALUES = {key: BY_TYPE.get(type(default)) for key, default in DEFAULTS.items()} 
 }
 
 
-@given(st.fixed_dictionaries({}, optional=VALUES) | st.fixed_dictionaries(VALUES), st.sampled_from(["0.4.0", "0.5.0"]))
-def test_applying_an_export_changes_nothing(values, version):
+@given(st.fixed_dictionaries({}, optional=VALUES) | st.fixed_dictionaries(VALUES))
+def test_applying_an_export_changes_nothing(values):
     """The definitions of earlier releases lack some fields, and need not pass today's checks for a change."""
     if values.get("follow") == "check-command":
         values.setdefault("check_command", "true")
-    cluster = Cluster(version)
+    cluster = Cluster()
     cluster.define("web", **values)
     # Only a service that has run may start after one that is gone.
     cluster.documents[f"{OWNERS}/web"] = OwnerRecord(Contender(), BLANK.terms, ran_on=1)
@@ -249,7 +250,8 @@ def test_services_are_checked_against_each_other_as_they_will_be(cluster):
     [
         ('check = "tcp://a:1"', "none"),
         ("prefer = 2", "none"),
-        ('address = "192.0.2.1/24"', "restart"),
+        ('address = "192.0.2.1/24"', "none"),
+        ('shared = "b.service"', "restart"),
         ("allow = 2", "move"),
         ("prefer = 2\nfailback = true", "move"),
         ('follow = "test -e /x"', "may-move"),
@@ -292,7 +294,6 @@ def test_a_rename_without_prune_gets_advice_that_works(cluster):
     renamed = WEB.replace("service.web", "service.www")
     cluster.define("web", on=1)
     cluster.refuses(renamed, "line 2: .*not in the file.*with --prune")
-    cluster.version = "0.6.0"
     assert cluster.apply(renamed, prune=True) == {"www": "start", "web": "stop"}
 
 
@@ -312,29 +313,15 @@ def test_live_state_stays(cluster):
 
 def test_a_disk_needs_fencing_or_an_acknowledgement(cluster):
     text = '[service.db]\nunit = "sda.mount"\n'
-    for line, mode in (("", UNFENCED), ('acknowledge = "unfenced-disk"', AUTOMATIC), ("", UNFENCED)):
+    for line, is_unfenced in (("", True), ('acknowledge = "unfenced-disk"', False), ("", True)):
         assert cluster.apply(text + line)
-        assert (cluster.definitions["db"].terms.mode, cluster.definitions["db"].request) == (mode, 1)
+        assert (cluster.definitions["db"].needs_fence_device, cluster.definitions["db"].request) == (is_unfenced, 1)
         assert not cluster.apply(text + line)
 
 
-def test_beside_an_older_release_a_part_passes_only_from_a_stopped_service(cluster):
-    swap = '[service.web]\nunit = "db"\n[service.db]\nunit = "web"'
-    cluster.define("web", started=False)
-    for state in ({"on": 1}, {}, {"on": 1, "started": False}):
-        cluster.define("db", **state)
-        cluster.refuses(swap, "line 2.*service stop db", force=True)
-        cluster.refuses('[service.renamed]\nunit = "db"', "service stop db", prune=True)
-    cluster.define("db", started=False)
-    assert cluster.apply(swap) == {"web": "none", "db": "none"}
-    assert cluster.inquiries[0].beside == (Neighbour("db", ("web.service",)),)
-
-
-def test_a_payload_is_named_without_a_restart_once_all_nodes_obey_it(cluster):
+def test_a_payload_is_named_without_a_restart(cluster):
     cluster.define("web", on=1)
     text = WEB + 'payload = ["compose:shop/web", "libvirt:a guest"]'
-    cluster.refuses(text, "line 3.*cluster version 0.6")
-    cluster.version = "0.6.0"
     assert cluster.apply(text, is_token=True) == {"web": "none"}
     assert cluster.inquiries[0].definition.payloads == ("compose:shop/web", "libvirt:a guest")
     cluster.refuses(WEB + 'payload = "shop"', "line 3.*compose:PROJECT")
@@ -438,11 +425,12 @@ def test_the_refusals_of_a_single_change_apply(cluster, monkeypatch):
     cluster.define("db", check_command="true")
     for text in (DB, f'{WEB}check-command = "id"', f'{WEB}follow = "id -u"'):
         cluster.refuses(text, "only root", is_token=True, dry_run=True)
-    Cluster("0.4.0").refuses(f"{WEB}memory = 1", "line 3.*--memory")
+    monkeypatch.setitem(BY_KEY, "memory_mib", replace(BY_KEY["memory_mib"], since=CURRENT))
+    Cluster(f"{PREVIOUS}.0").refuses(f"{WEB}memory = 1", "line 3.*--memory")
     cluster.objections = ("ssh would stop",)
     cluster.refuses(WEB + DB, "line 1.*ssh would stop")
     cluster.refuses(WEB, "ssh would stop", dry_run=True)
-    for limit, value in (("WRITES_MAX", 1), ("MESSAGE_SIZE_MAX", 2000)):
+    for limit, value in (("WRITES_MAX", 1), ("MESSAGE_SIZE_MAX", 1000)):
         monkeypatch.undo()
         monkeypatch.setattr(access, limit, value)
         cluster.refuses(WEB + DB, "one transaction", force=True, dry_run=True)

@@ -5,7 +5,7 @@ from dataclasses import asdict
 
 import pytest
 
-from totemd.documents import encode, padded
+from totemd.documents import encode
 from totemd.files.core.errors import FileError
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
@@ -106,9 +106,6 @@ def test_an_admins_stop_or_maintenance_holds():
         assert not steers(Put(POLICY, encode(new), 3), maintenance=True)
 
 
-def test_a_command_of_the_previous_release_may_steer_with_its_padding():
-    data = encode(MOVED)
-    assert padded(data) == data.rstrip().ljust(len(padded(data)) - 1) + b"\n"
-    assert len(padded(data)) in (1024, 2048)
-    assert steers(Put(POLICY, padded(KEEP.data), 3), Put(PATH, padded(data), 4))
-    assert not steers(KEEP, Put(PATH, data + b" ", 4))
+def test_only_the_exact_encoding_steers():
+    assert steers(KEEP, Put(PATH, encode(MOVED), 4))
+    assert not steers(KEEP, Put(PATH, encode(MOVED) + b" ", 4))

@@ -491,7 +491,7 @@ def test_a_claim_of_release_0_5_is_narrowed_to_what_the_unit_starts(host, start)
     assert host.skipped_by_docker() == {"db"}
 
 
-def test_a_guard_outlasts_an_owner_of_release_0_5_and_a_missing_file(host):
+def test_a_guard_outlasts_a_record_without_payloads_and_a_missing_file(host):
     host.container("web", running=False)
     script = host.write("disk/start", "#!/bin/sh\ndocker start web")
     supervised = host.manage(unit_of(str(script)), stored=confirmed("docker:web"))
@@ -625,7 +625,6 @@ def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
     assert is_refused("mail", "prepare")
     host.write("var/lib/libvirt/qemu/save/mail.save", "")
     assert "virsh managedsave-remove mail" in trio.run(supervised.observe).veto
-    # This is all that a runner of release 0.4.0 removes.
     host_files.guard_path(UNIT).unlink()
     assert not is_refused("mail", "prepare")
     host_files.remove_guard(UNIT)

@@ -8,15 +8,16 @@ from totemd.ha.core.model.conditions import Effect
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.runner.vetter import Vetter
+from totemd.ha.settings import BY_KEY
 from totemd.record import replace
-from totemd.releases import ClusterVersion, ProgramVersion
+from totemd.releases import CURRENT, PREVIOUS, ClusterVersion, ProgramVersion
 
 pytestmark = pytest.mark.trio
 
 WEB = Definition(Resources(("a.service",), ("192.0.2.1/24", "192.0.2.2/24")))
 
 
-async def examine(definition, answers=None, version="0.6.0"):
+async def examine(definition, answers=None, version=f"{CURRENT}.0"):
     async def cluster_version():
         return ClusterVersion.of([ProgramVersion(2, "ling", "totemd", version, is_present=True)])
 
@@ -28,10 +29,11 @@ async def examine(definition, answers=None, version="0.6.0"):
     return [(one.id, one.effect) for one in found]
 
 
-async def test_a_setting_waits_for_the_cluster_version():
+async def test_a_setting_waits_for_the_cluster_version(monkeypatch):
+    monkeypatch.setitem(BY_KEY, "payloads", replace(BY_KEY["payloads"], since=CURRENT))
     named = replace(WEB, payloads=("docker:db",))
-    assert await examine(named, version="0.5.0") == [("objection", Effect.BARS)]
-    assert await examine(named) == await examine(WEB, version="0.5.0") == []
+    assert await examine(named, version=f"{PREVIOUS}.0") == [("objection", Effect.BARS)]
+    assert await examine(named) == await examine(WEB, version=f"{PREVIOUS}.0") == []
 
 
 async def test_each_address_is_acknowledged_by_itself():

@@ -45,6 +45,8 @@ class Hosts:
 
     def service_status(self, _ask):
         nodes = [{"name": name, "problem": self.problems.get(name, "")} for name in NAMES]
+        for node in nodes:
+            node["ready"] = not node["problem"]
         return {"state": "running", "node": "hake", "nodes": nodes, "no_takeover": ""}
 
     def attempt(self, _node, script):

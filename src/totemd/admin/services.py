@@ -26,7 +26,7 @@ from totemd.ha.host_files import hold_path
 from totemd.ha.settings import BY_KEY, Kind, Settings, canonical
 from totemd.ha.status import Overview, View, by_text, failure_logs
 from totemd.ids import NodeId
-from totemd.limits import EARLIER_SERVICES_MAX
+from totemd.limits import FEW_SERVICES_MAX
 from totemd.ownership.migration import Manner
 from totemd.record import record, replace
 
@@ -41,7 +41,7 @@ _DryRun: TypeAlias = Annotated[bool, Field("Only say how each service would move
 _Event: TypeAlias = Annotated[Literal["failure", "drain"], Field("What happens to the node")]
 Risk: TypeAlias = Literal["unfenced-disk"] | None
 
-NODE_ROWS_MAX: Final = 32 * EARLIER_SERVICES_MAX
+NODE_ROWS_MAX: Final = 32 * FEW_SERVICES_MAX
 """This bounds the result of a change, which the daemons keep for a repeated request."""
 
 _OUTAGE: Final = "The service is interrupted until it has started again."
@@ -154,7 +154,7 @@ def warn_of_fallbacks(session: Session, change: Change) -> None:
 
 def bounded_overview(view: View, affected: Iterable[str]) -> Overview:
     """Return the overview that `ServiceChange` describes."""
-    if len(view.names) <= EARLIER_SERVICES_MAX:
+    if len(view.names) <= FEW_SERVICES_MAX:
         return view.overview()
     overview = view.overview(sorted(set(affected).intersection(view.names)))
     if len(overview.services) * len(view.nodes) <= NODE_ROWS_MAX:

@@ -11,7 +11,7 @@ from totemd.client._files import Files
 from totemd.client.errors import Refused
 from totemd.client.records import Node
 from totemd.documents import InvalidDocument, decode
-from totemd.errors import printable
+from totemd.errors import OperatorError, printable
 from totemd.firewall.status import Opening, Shared
 from totemd.ha.core.model.definitions import Resources
 from totemd.ha.core.model.paths import GUESTS
@@ -22,6 +22,7 @@ from totemd.host.web.settings import SETTINGS, Settings
 from totemd.ids import NodeId
 from totemd.ownership.states import State
 from totemd.record import record
+from totemd.written import decode_text
 
 PUBLISHED_MAX: Final = 16
 """How many ports of a published range are examined."""
@@ -83,8 +84,10 @@ def cut_off(files: Files, shared: Shared, nodes: Sequence[Node], snapshot: Snaps
     if not shared.is_enabled:
         return ()
     groups: dict[tuple[str, NodeId], list[Endpoint]] = {}
-    for one in endpoints(files, nodes, snapshot):
-        groups.setdefault((one.service, one.nodeid), []).append(one)
+    # The status of its service names a container's definition that cannot be decoded.
+    with suppress(OperatorError):
+        for one in endpoints(files, nodes, snapshot):
+            groups.setdefault((one.service, one.nodeid), []).append(one)
     openings: dict[NodeId, Sequence[Opening]] = {}
     for node in nodes:
         report = shared.report(node.nodeid)
@@ -181,7 +184,8 @@ def _published(files: Files, resources: Resources) -> Iterator[tuple[Listener, i
     for instance in filter(None, map(instance_of, resources.units)):
         if instance.kind != "podman":
             continue
-        text = (files.get(f"{GUESTS}/{instance.name}.podman").data or b"").decode(errors="replace")
+        path = f"{GUESTS}/{instance.name}.podman"
+        text = decode_text(files.get(path).data or b"", path)
         lines = [line.partition("#")[0] for line in text.splitlines()]
         if any(re.search(r"--net(work)?=\W?host", line) for line in lines):
             continue

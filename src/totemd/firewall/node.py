@@ -35,7 +35,6 @@ SCRIPT: Final = STATE / "table.nft"
 LAST_GOOD: Final = STATE / "ruleset.nft"
 FACTS: Final = STATE / "host.json"
 WRAPPER: Final = STATE / "nft"
-"""Not in /run: release 0.3.0 leaves the drop-in behind, but disarms it by removing STATE."""
 WRAP: Final = STATE / "wrap.sh"
 FALLBACK: Final = STATE / "fallback.sh"
 LEFT: Final = Path("/var/lib/totemd-firewall.left")

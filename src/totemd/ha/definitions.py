@@ -67,7 +67,7 @@ def _is_approved(files: Files, path: str, data: bytes) -> bool:
 
 
 def check_author(files: Files, entry: FileEntry) -> None:
-    """Raise Unsafe if an API token may have written the entry, which a store of 0.3.0 or older allows.
+    """Raise Unsafe if an API token may have written the entry, before the stores refused that.
 
     A node that has caught up does not know the author, so one that does stores an approval.
     """

@@ -65,9 +65,8 @@ class ServiceFiles:
         """Tells the service's agents when a disk last held up its IO."""
 
     def remove(self) -> None:
-        """Delete them all, and the kill script that release 0.2.0 may have left."""
-        script = self.frozen.with_suffix("")
-        for file in (self.owner, self.environment, self.resources, self.deadline, self.frozen, self.held_up, script):
+        """Delete them all."""
+        for file in (self.owner, self.environment, self.resources, self.deadline, self.frozen, self.held_up):
             file.unlink(missing_ok=True)
 
 

@@ -16,9 +16,6 @@ from totemd.ha.core.model.payload_names import FORMS
 from totemd.record import record, replace
 from totemd.releases import Feature, Release
 
-FIRST_RELEASE: Final = Release(0, 2)
-"""The first release that had services."""
-
 Settings: TypeAlias = Mapping[str, Any]
 """Some or all settings of a service, by key. None stands for the default that suits the service."""
 
@@ -39,8 +36,8 @@ class Setting:
     label: str
     help: str
     group: str = ""
-    since: Release = FIRST_RELEASE
-    """The cluster version that a value other than the default needs."""
+    since: Release | None = None
+    """The cluster version that a value other than the default needs, for a setting that the previous release lacks."""
     metavar: str = ""
     title: str | None = ""
     """Its row in the status, if that differs from `label`. None if a sentence there covers it."""
@@ -74,11 +71,11 @@ SETTINGS: Final = (
             "a health check: tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH", metavar="URL", title="Check"),
     Setting("check_command", "check-command", Kind.TEXT, "Check command",
             "a health check that runs as root in a shell on the owner, or everywhere with --follow; "
-            "exit status 0 passes", since=Release(0, 3), metavar="COMMAND", root_only=True),
+            "exit status 0 passes", metavar="COMMAND", root_only=True),
     Setting("follow", "follow", Kind.TEXT, "Follow a check",
             "a check that all allowed nodes run: a URL or, from root's totemctl, a command; "
             "the service runs on a node on which it passes",
-            since=Release(0, 3), metavar="CHECK", title="Follows"),
+            metavar="CHECK", title="Follows"),
     Setting("prefer", "prefer", Kind.RANKING, "Preferred nodes",
             "the preferred nodes, best first", _PLACEMENT, title=None),
     Setting("allow", "allow", Kind.NODES, "Allowed nodes",
@@ -87,29 +84,28 @@ SETTINGS: Final = (
             "move the service to a more preferred node when one becomes available", _PLACEMENT, title=None),
     Setting("apart_from", "apart-from", Kind.SERVICES, "Apart from",
             "services that should run on other nodes than this one, even against the preferred nodes",
-            _PLACEMENT, Release(0, 3)),
+            _PLACEMENT),
     Setting("memory_mib", "memory", Kind.MEMORY, "Memory",
             "the memory that the service needs, in MiB; it prefers a node with that much room, but is not limited "
-            "to it (default: 0, for the memory of its guests)", _PLACEMENT, Release(0, 5)),
+            "to it (default: 0, for the memory of its guests)", _PLACEMENT),
     Setting("after", "after", Kind.SERVICES, "Starts after",
-            "services that must run, on any node, before this one starts", _ORDER, Release(0, 4)),
+            "services that must run, on any node, before this one starts", _ORDER),
     Setting("address_last", "address-last", Kind.FLAG, "Address last",
             "add the addresses after the units have started, and remove them before the units stop",
-            _ORDER, Release(0, 4)),
+            _ORDER),
     Setting("check_interval_s", "check-interval", Kind.TIME, "Check interval",
-            "the time between checks", _CHECKS, Release(0, 3), title=None),
+            "the time between checks", _CHECKS, title=None),
     Setting("check_timeout_s", "check-timeout", Kind.TIME, "Check timeout",
-            "how long one check may take", _CHECKS, Release(0, 3), title=None),
+            "how long one check may take", _CHECKS, title=None),
     Setting("check_failures", "check-failures", Kind.COUNT, "Failed checks",
             "how many failed checks in a row fail the service",
-            _CHECKS, Release(0, 3), title=None, bounds=(1, 1000)),
+            _CHECKS, title=None, bounds=(1, 1000)),
     Setting("startup_s", "startup-time", Kind.TIME, "Startup time",
             "how long the check may keep failing after a start; unless it is given, a restart after a failed check "
-            "gets less, and a recovery more", _CHECKS, Release(0, 3), title=None),
-    # Runners up to release 0.4 never adapt the time, so they obey this.
+            "gets less, and a recovery more", _CHECKS, title=None),
     Setting("fixed_startup", "fixed-startup", Kind.FLAG, "Fixed startup time",
             "give every start exactly the startup time, even if that is the default; --startup-time implies this",
-            _CHECKS, Release(0, 3), title=None),
+            _CHECKS, title=None),
     Setting("grace_s", "grace", Kind.TIME, "Grace time",
             "how long the service may run without quorum", _STOPS, title=None, stateful=10.0),
     Setting("stop_s", "stop-timeout", Kind.TIME, "Stop timeout",
@@ -123,33 +119,33 @@ SETTINGS: Final = (
             "whether a takeover waits until a fence device has powered the owner off: always (power), never (none), "
             "or, if the cluster has devices and the service no watchdog, for guests, mounts, agents and units "
             "that a kill may not end (auto, the default)",
-            _STOPS, Release(0, 5), choices=tuple(level.value for level in Fencing)),
+            _STOPS, choices=tuple(level.value for level in Fencing)),
     Setting("stop_limit_s", "stop-limit", Kind.TIME, "Stop limit",
-            "the limit for stopping a unit that has no stop timeout", _STOPS, Release(0, 3), title=None),
+            "the limit for stopping a unit that has no stop timeout", _STOPS, title=None),
     Setting("restart_wait_s", "restart-wait", Kind.TIME, "Restart wait",
             "how long to wait for the start of a unit that someone has stopped, before the service moves",
-            _STOPS, Release(0, 3), title=None),
+            _STOPS, title=None),
     Setting("stall_timeout_s", "stall-timeout", Kind.TIME, "Stall timeout",
             "how long the owner's DRBD disk may complete no request before the service fails over to a current "
-            "standby, or 0 to only report it", _STOPS, Release(0, 5)),
+            "standby, or 0 to only report it", _STOPS),
     Setting("migration_network", "migration-network", Kind.TEXT, "Migration network",
             "the subnet over which a virtual machine's memory is copied, like 198.51.100.0/24 (default: the ring's)",
-            _MIGRATION, Release(0, 5), metavar="SUBNET"),
+            _MIGRATION, metavar="SUBNET"),
     Setting("migration_bandwidth_mbit", "migration-bandwidth", Kind.COUNT, "Migration bandwidth",
             "the highest rate of that copy, in Mbit/s (default: 0, for as much as the link carries without "
-            "delaying the ring)", _MIGRATION, Release(0, 5), metavar="MBIT", bounds=(0, 1_000_000), unit="Mbit/s"),
+            "delaying the ring)", _MIGRATION, metavar="MBIT", bounds=(0, 1_000_000), unit="Mbit/s"),
     Setting("migration_timeout_s", "migration-timeout", Kind.TIME, "Migration timeout",
-            "how long that copy may take before the move is given up", _MIGRATION, Release(0, 5)),
+            "how long that copy may take before the move is given up", _MIGRATION),
     Setting("interface", "interface", Kind.TEXT, "Network interface",
             "network interface for the floating addresses (default: the interface on the same subnet)",
             _HOST, metavar="NAME", title="Interface"),
     Setting("shared", "shared", Kind.UNITS, "Shared units",
             "units that the service pulls in, but that may run on every node",
-            _HOST, Release(0, 3), title="Shared"),
+            _HOST, title="Shared"),
     Setting("payloads", "payload", Kind.LIST, "Payloads",
             f"the containers and guests that the units start, which totemd stops on every other node: {FORMS} "
             "(default: those that are seen to start with the units)",
-            _HOST, Release(0, 6), metavar="KIND:NAME"),
+            _HOST, metavar="KIND:NAME"),
 )
 # fmt: on
 BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
@@ -243,17 +239,9 @@ def status_rows(
 
 
 def new_features(old: Definition | None, new: Definition) -> Iterator[Feature]:
-    """Yield what the change introduces."""
+    """Yield the settings of the change that need a cluster version."""
     before = settings_of(old or BLANK)
     for key, value in settings_of(new).items():
-        if value not in (before[key], DEFAULTS[key]):
-            setting = BY_KEY[key]
+        setting = BY_KEY[key]
+        if setting.since and value not in (before[key], DEFAULTS[key]):
             yield Feature(f"--{setting.option}", setting.since)
-    check = new.resources.check
-    if check != before["check"] and check.lower().startswith("https:"):
-        yield Feature("https checks", Release(0, 3))
-    if new.follow == FOLLOWS_COMMAND and before["follow"] != FOLLOWS_COMMAND:
-        yield Feature("--follow with a command", Release(0, 5))
-    had_following_units = before["follow"] and before["units"]
-    if new.follow and new.resources.units and not had_following_units:
-        yield Feature("--follow with units", Release(0, 5))

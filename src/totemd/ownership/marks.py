@@ -27,7 +27,7 @@ class Mark(IntFlag):
 NO_MARK: Final = Mark(0)
 OF_RUNNER: Final = Mark.GOING | Mark.STOPPING | Mark.DONE
 STAKE_SHIFT: Final = 6
-"""A runner's poll has its stake (WIT-14) in the two highest bits, which a daemon of release 0.4 ignores."""
+"""A runner's poll has its stake (WIT-14) in the two highest bits."""
 STEPS: Final = {
     "stop": Mark.STOP_ALL,
     "others": Mark.STOP_ALL | Mark.OTHERS_OFF,

@@ -6,10 +6,6 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.releases import Feature, Release
-
-LIVE_MIGRATION: Final = Feature("live migration", Release(0, 5))
-GUEST_RECORDS: Final = Feature("moves of a guest that differs from its definition", Release(0, 6))
 
 MIGRATION_TIMEOUT_S: Final = 600.0
 MIGRATION_PORTS: Final = range(5460, 5468)

@@ -24,16 +24,8 @@ MANUAL: Final = "manual"
 FROZEN: Final = "frozen"
 """The mode during maintenance: an owner keeps running without quorum, and no node takes over."""
 FOLLOWING: Final = "following"
-"""Stands for AUTOMATIC in the definition of a service that follows a check, and never in an owner record.
-
-Runners of release 0.2.0 would not run that check. This mode makes them reject the definition.
-"""
 UNFENCED: Final = "unfenced"
-"""Stands for AUTOMATIC in the definition of a service whose disk lacks fencing, or that demands a power-off.
-
-An owner of release 0.4.0 would allow a takeover. This mode makes that release reject the definition (OWN-28).
-No owner record has it.
-"""
+"""These two stand for AUTOMATIC in stored definitions. No owner record has them."""
 
 RESERVED: Final = "reserved"
 """The instance id in a record that keeps a service for whichever runner is on the record's node."""
@@ -192,9 +184,8 @@ class OwnerRecord:
     pinned_by: tuple[str, ...] = ()
     """The units that have such a payload there."""
     payloads: tuple[UnitPayload, ...] = ()
-    """Release 0.5.0 drops these when it writes the record. They are then confirmed again."""
     ran_with: Setup = Setup()
-    """What last ran on `ran_on`. Release 0.4.0 does not record it."""
+    """What last ran on `ran_on`."""
     is_unproven: bool = False
     """Whether the service is blocked with a setup that has never run. Without fencing, no blame says so."""
     left_for_shutdown: bool = False

@@ -37,19 +37,12 @@ def devices(site, tmp_path, monkeypatch):
     assert "without a device: tope" in site.ctl(f"fence set ling {tmp_path}/device").out
 
 
-def mode(site):
-    return site.services()["web"]["definition"]["terms"]["mode"]
-
-
 def test_a_disk_fails_over_only_while_its_nodes_have_devices(site, tmp_path):
     assert "totemctl fence set" in site.ctl(ADD).err
-    assert mode(site) == "unfenced"
     site.ctl(f"fence set tope {tmp_path}/device")
-    assert mode(site) == "automatic"
     assert "without fencing" not in site.services()["web"]["no_takeover"]
     for node in ("tope", "ling", "hake"):
         assert f"no automatic takeover from {node}" in site.ctl(f"fence remove {node} --force").err
-    assert mode(site) == "unfenced"
     site.hake.halt()
     site.wait_for("there is no automatic takeover")
 
@@ -143,15 +136,11 @@ def test_a_service_says_whether_it_is_fenced(site):
     add = "service add web --unit nginx.service --prefer tope --fencing power"
     assert "has no device" in site.ctl(add).err
     assert not site.changes(add)
-    # Release 0.4.0 rejects this mode. It would ignore the setting.
-    assert mode(site) == "unfenced"
     assert "protects web" in site.ctl("fence remove ling", 1).err
     site.changes("service set web --clear fencing")
-    assert mode(site) == "automatic"
 
     site.changes("service set web --unit disk.mount --clear prefer --allow hake,ling")
     assert "--fencing auto" in site.ctl("service set web --fencing none").err
-    assert mode(site) == "unfenced"
 
 
 def test_a_service_that_has_cost_a_host_says_so_and_its_advice_works(site):

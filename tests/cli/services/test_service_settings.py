@@ -8,13 +8,12 @@ import pytest
 from markers import slow
 from totemd import __version__
 from totemd.client import blocking, open_files
-from totemd.client.errors import Refused
 from totemd.documents import decode
 from totemd.ha.admin import inquiry
 from totemd.ha.admin.defining import Proposal
 from totemd.ha.admin.operations import Admin
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES, LOGS
+from totemd.ha.core.model.paths import DEFINITIONS, LOGS
 from totemd.ha.settings import DEFAULTS, settings_of
 from totemd.limits import CLIENT_ENTRIES_BYTES_MAX
 from totemd.wire.member_records import size_of
@@ -258,15 +257,6 @@ def test_a_failure_log_is_bounded_not_backed_up_and_removed_with_the_service(sit
     assert f"{LOGS}/web.1" in paths(site)
     site.changes("service remove web")
     assert f"{LOGS}/web.1" not in paths(site)
-
-
-def test_a_question_in_a_file_is_refused(site):
-    with open_files(site.tope.store.socket) as files:
-        files.make_directory(INQUIRIES)
-        with pytest.raises(Refused) as refusal:
-            files.put(f"{INQUIRIES}/question", b"{}")
-        assert refusal.value.code == "full"
-        files.remove(INQUIRIES)
 
 
 @pytest.mark.slow

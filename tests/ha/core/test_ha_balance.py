@@ -16,8 +16,6 @@ from totemd.ha.core.placing.layout import Destination, Layout, partners_of
 from totemd.ha.core.placing.plan import live_destination
 from totemd.ownership.migration import Migration
 from totemd.ownership.rules import Blame, Contender
-from totemd.record import replace
-from totemd.releases import PREVIOUS, Feature
 
 
 def moves(files, search=rebalance, silent=()):
@@ -244,12 +242,3 @@ def test_only_a_report_of_a_connected_runner_on_the_present_revision_counts():
     sightings = files.placements()["a"].sightings
     assert sightings.unexamined(range(1, 6)) == [1, 3, 4, 5]
     assert [sightings.capacity_mib(nodeid) for nodeid in range(1, 6)] == [4, 5, 6, 0, 0]
-
-
-def test_a_runner_has_a_feature_from_its_release_on():
-    feature = Feature("something", PREVIOUS)
-    files = Files(0, 0, 0)
-    files.add("a")
-    for nodeid, version in enumerate(("", f"{feature.since}.0", "99.0.0"), 1):
-        files.snapshot.reports[nodeid] = replace(files.snapshot.reports[nodeid], version=version)
-    assert files.placements()["a"].sightings.runners_without(feature) == [1]

@@ -1,4 +1,4 @@
-"""Conditions on their way through a report, to and from release 0.5.0, and into placement, status and health."""
+"""Conditions on their way through a report, and into placement, status and health."""
 
 import json
 
@@ -11,7 +11,8 @@ from test_ha_observation import findings, status
 from totemd.documents import decode, encode_tersely
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.model.conditions import Condition, Effect, bar_among, gravest, in_force
-from totemd.ha.core.model.entries import with_conditions, with_findings
+from totemd.ha.core.model.entries import with_findings
+from totemd.ha.core.model.migrations import with_conditions
 from totemd.ha.core.model.observation import Observation, combine
 from totemd.ha.core.model.reports import Fitness, NodeReport
 from totemd.ownership.states import State
@@ -39,7 +40,11 @@ def test_a_report_means_the_same_with_and_without_its_conditions(conditions, ack
     stored = json.loads(encode_tersely(with_findings(Fitness("web"), seen, seen.conditions, acknowledged)))
     read = with_conditions(decode(Fitness, json.dumps(stored).encode()))
     assert set(read.conditions) == set(seen.conditions)
+    # Release 0.6 may leave out the conditions, and repeats the gravest one in the observation.
     stored.pop("conditions", None)
+    if worst := gravest(in_force(seen.conditions, acknowledged)):
+        ability = "unable" if worst.is_certain else "unknown"
+        stored["observation"] |= {"ability": ability, "obstacle": worst.text, "is_forecast": worst.effect != "bars"}
     earlier = with_conditions(decode(Fitness, json.dumps(stored).encode()))
     expected = verdict(in_force(seen.conditions, acknowledged))
     assert verdict(in_force(read.conditions, acknowledged)) == expected
@@ -56,7 +61,7 @@ def test_an_effect_of_a_later_release_leaves_the_report_valid(conditions):
     stored["services"][0]["conditions"][0]["effect"] = "from-the-future"
     [read] = decode(NodeReport, json.dumps(stored).encode()).services
     assert read.stray
-    assert verdict(with_conditions(read).conditions) == verdict(seen.conditions)
+    assert read.conditions == ()
 
 
 def unheard_of(effect, **fields):

@@ -107,8 +107,8 @@ def test_a_definition_that_is_held_back_takes_no_part_from_a_later_one():
     assert list(snapshot({"orphan": service("web", after=("gone",)), "web": service("web")}).definitions) == ["web"]
 
 
-def test_all_runners_agree_with_one_of_release_0_5():
-    """That one would start the older definition, after a limited wait for the others' reports."""
+def test_the_age_alone_decides_while_a_stored_report_is_too_old():
+    """So it does in release 0.6, and all runners must agree."""
     services = {"thief": service("web"), "web": service("web"), "orphan": service("orphan", after=("gone",))}
     found = snapshot(services, {"thief": ran(service("thief")), "web": ran(service("web"))}, "0.5.0")
     assert (list(found.definitions), list(found.contradictions)) == (["thief", "orphan"], ["orphan"])

@@ -37,7 +37,7 @@ from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.ports import Purpose
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import View
-from totemd.limits import EARLIER_SERVICES_MAX
+from totemd.limits import FEW_SERVICES_MAX
 from totemd.ownership.migration import Transfer
 from totemd.ownership.rules import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation
 from totemd.ownership.states import State
@@ -516,16 +516,14 @@ def test_a_slow_stop_ends_with_a_kill_at_the_deadline_and_beside_an_owner(state)
 @pytest.mark.slow
 @pytest.mark.parametrize("text", ["x" * 20, "x" * 2000, "\U0001f41f" * 300], ids=["short", "long", "escaped"])
 def test_a_report_is_bounded(text):
-    cluster, owner = running(EARLIER_SERVICES_MAX)
+    cluster, owner = running(FEW_SERVICES_MAX)
     for workload in owner.workloads.values():
         workload.problem, workload.warnings = text, (Caveat("kind:unit", text),) * 5
         workload.units = (ManagedUnit("a.service", text),) * 70
     cluster.run()
     assert len(cluster.files[f"{NODES}/1"][1]) <= REPORT_BYTES_MAX
     entries, version = cluster.snapshot.reports[1].services, cluster.version
-    assert [bool(one.problem and one.warning) and one.units[-1].name for one in entries] == [
-        "..."
-    ] * EARLIER_SERVICES_MAX
+    assert [bool(one.problem and one.warning) and one.units[-1].name for one in entries] == ["..."] * FEW_SERVICES_MAX
     assert (cluster.run(), cluster.version) == ([], version)
 
 
@@ -540,7 +538,7 @@ def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(se
     cluster.run()
     cluster.change(**settings)
     assert (cluster.run(), cluster.record.terms.mode, cluster.record.escapes) == ([], mode, mode == MANUAL)
-    assert bool(cluster.placement.sightings.fitness[1].warning) == ("acknowledged" not in settings)
+    assert bool(cluster.placement.eligibility.conditions(1)) == ("acknowledged" not in settings)
     del cluster.nodes[1]
     assert cluster.run(20, 100) == ([] if mode == MANUAL else [2])
 
@@ -702,7 +700,7 @@ def test_maintenance_of_one_service_leaves_the_others_managed():
 
 
 @pytest.mark.parametrize("terms", [Terms(0.5, 0.5), Terms(0.5, 0.5, 2), Terms(100.0)])
-@pytest.mark.parametrize(("count", "down_s"), [(1, 0.1), (1, RESTART_GRACE_S - 3), *slow((EARLIER_SERVICES_MAX, 20))])
+@pytest.mark.parametrize(("count", "down_s"), [(1, 0.1), (1, RESTART_GRACE_S - 3), *slow((FEW_SERVICES_MAX, 20))])
 def test_a_planned_restart_of_the_daemon_stops_nothing(terms, count, down_s):
     cluster, owner = running(count, terms=terms)
     owner.runner.expect_restart(cluster.now)
@@ -745,7 +743,7 @@ def test_a_reboot_is_told_from_a_restart_of_the_runner(boot_id, event):
 
 
 def test_only_services_with_news_are_stepped(monkeypatch):
-    cluster, owner = running(EARLIER_SERVICES_MAX)
+    cluster, owner = running(FEW_SERVICES_MAX)
     cluster.run(10)
     stepped, step = set(), Service.step
     monkeypatch.setattr(Service, "step", lambda self, *rest: (stepped.add(self.name), step(self, *rest)))

@@ -7,13 +7,10 @@ import pytest
 from test_ha_forecast import Site, drawn_services
 
 from markers import slow
-from totemd.documents import encode
 from totemd.ha.admin import operations
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model.observation import unlikely
-from totemd.ha.core.model.paths import POLICY
 from totemd.ownership.states import State
-from totemd.record import replace
 
 
 class SiteAccess(Access):
@@ -145,19 +142,3 @@ def test_routes_outlast_a_repeat_and_another_drain_and_end_with_their_own(admin_
     assert drained_in_order(site, 1, "cab") == announced
     admin.undrain(1)
     assert site.snapshot.policy.routes == ()
-
-
-def test_no_route_is_stored_while_a_node_would_ignore_it(admin_of, monkeypatch):
-    site = crowded_site()
-    view = site.view
-
-    def mixed_view():
-        mixed = view()
-        newest, *others = mixed.version.programs
-        mixed.version = mixed.version.of([replace(newest, version="0.5.0"), *others])
-        return mixed
-
-    monkeypatch.setattr(site, "view", mixed_view)
-    begin_drain(site, admin_of(site), 1)
-    assert site.files[POLICY][1].rstrip() == encode({"maintenance": False, "drained": [1]}).rstrip()
-    assert drained_in_order(site, 1, "cab").keys() == set("abc")

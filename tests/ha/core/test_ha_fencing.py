@@ -203,7 +203,7 @@ def test_a_node_without_a_device_keeps_its_warning_and_its_disk():
     site = Site(devices=(2, 3))
     site.owner.leave()
     site.assert_nothing_happens(100)
-    assert site.snapshot.fitness[1]["web"].warning
+    assert any(one.is_warning for one in site.snapshot.fitness[1]["web"].conditions)
 
 
 @pytest.mark.parametrize("case", ["maintenance", "one in maintenance", "overlap", "no successor", "old runner"])
@@ -220,7 +220,7 @@ def test_a_lost_owner_is_spared(case):
         case "no successor":
             site.put(POLICY, encode(Policy(drained=(2, 3))))
         case "old runner":
-            site.put(f"{NODES}/1", encode(replace(site.snapshot.reports[1], version="", heeds_fencing=False)))
+            site.put(f"{NODES}/1", encode(replace(site.snapshot.reports[1], version="")))
     site.assert_nothing_happens(100)
 
 
@@ -389,7 +389,7 @@ def test_a_stored_agent_that_switches_nothing_frees_nothing():
     site.run(5)
     site.owner.leave()
     site.assert_nothing_happens(200)
-    assert site.snapshot.fitness[1]["web"].warning
+    assert any(one.is_warning for one in site.snapshot.fitness[1]["web"].conditions)
     assert site.reported().lies
     assert "does not switch power" in site.reported().holdup
 

@@ -17,9 +17,8 @@ def lose_and_delete_former(cluster):
     del cluster.files[f"{DEFINITIONS}/former"]
 
 
-@pytest.mark.parametrize("release", ["", "0.5.0"])
-def test_a_service_that_has_run_beside_a_lost_one_starts_after_a_restart_of_all_runners(release):
-    cluster = with_former(release)
+def test_a_service_that_has_run_beside_a_lost_one_starts_after_a_restart_of_all_runners():
+    cluster = with_former()
     define(cluster, "web", OTHER, prefer=(2,))
     assert cluster.run() == [2]
     lose_and_delete_former(cluster)

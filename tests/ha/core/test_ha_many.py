@@ -1,28 +1,21 @@
 """What keeps the cost of many services low: sleeping standbys, amended reports and a bounded entry."""
 
-from types import SimpleNamespace
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from test_ha_decisions import RunnerWorld, running
 
-from totemd.client.errors import Refused
-from totemd.ha.admin.settings import validate_change
 from totemd.ha.core.lifecycle.service import Service
 from totemd.ha.core.model.conditions import Condition, Effect
-from totemd.ha.core.model.definitions import Definition, Resources
-from totemd.ha.core.model.observation import Ability, Activity
+from totemd.ha.core.model.observation import Activity
 from totemd.ha.core.model.paths import NODES, amendment_path
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit, StoredObservation
 from totemd.ha.core.model.signals import SIGNAL_TURN_S, SIGNALS_MAX, Signal, Signals, as_entry, sendable
 from totemd.ha.core.node import runner
 from totemd.ha.core.node.reporter import AMENDMENTS_MIN, REPORT_BYTES_MAX, Reporter
-from totemd.ha.status import View
-from totemd.limits import EARLIER_SERVICES_MAX, SERVICES_MAX
+from totemd.limits import FEW_SERVICES_MAX, SERVICES_MAX
 from totemd.ownership.states import State
 from totemd.record import replace
-from totemd.releases import ClusterVersion, ProgramVersion
 
 WHOLE = f"{NODES}/1"
 
@@ -120,7 +113,7 @@ def test_the_wait_for_other_nodes_begins_when_this_one_has_looked():
 class Reporting:
     """A reporter that has published two entries in a cluster with `count` services."""
 
-    def __init__(self, count=EARLIER_SERVICES_MAX + 1):
+    def __init__(self, count=FEW_SERVICES_MAX + 1):
         self.cluster = RunnerWorld(count)
         self.node = self.cluster.nodes[1]
         self.reporter = Reporter(self.node.me, self.node)
@@ -154,11 +147,9 @@ def test_a_change_writes_only_its_own_entry_until_the_amendments_are_folded():
     assert site.publish() == []
 
 
-def test_few_services_and_stray_parts_need_no_amendments():
-    assert Reporting(EARLIER_SERVICES_MAX).publish(a=None) == [WHOLE]
-    site = Reporting()
-    assert site.publish(a=Fitness("a", stray=True)) == [WHOLE]
-    assert site.publish(b=None) == [amendment_path(1, 0)]
+def test_few_services_need_no_amendments():
+    assert Reporting(FEW_SERVICES_MAX).publish(a=None) == [WHOLE]
+    assert Reporting().publish(a=Fitness("a", stray=True)) == [amendment_path(1, 0)]
 
 
 def test_a_new_runner_does_not_inherit_amendments():
@@ -199,10 +190,10 @@ def test_the_largest_report_fits_into_a_file():
     site = Reporting()
     text = "\U0001f41f" * 300
     lists = (Caveat("kind:unit", text),), (ManagedUnit("a.service", text),)
-    seen = StoredObservation(Activity.PRESENT, text, Ability.UNABLE, text)
+    seen = StoredObservation(Activity.PRESENT, text)
     names = [f"{number:063}" for number in range(SERVICES_MAX - 2)]
-    entry = Fitness("", 2**40, text, text, True, 9, text, *lists, observation=seen)
-    entry = replace(entry, conditions=(Condition("kind", "unit", text, Effect.BARS, text),) * 3)
+    entry = Fitness("", 2**40, text, True, 9, text, *lists, observation=seen)
+    entry = replace(entry, conditions=(Condition("kind", "u" * 250, text, Effect.BARS, text),) * 3)
     site.publish(**{name: replace(entry, name=name) for name in names})
     assert len(site.cluster.files[WHOLE][1]) <= REPORT_BYTES_MAX
     assert sum(entry.stray for entry in site.cluster.snapshot.reports[1].services) == len(names)
@@ -232,19 +223,6 @@ def test_a_store_without_room_for_an_amendment_gets_the_whole_report():
     site.cluster.put = lambda path, *rest: put(path, *rest) if path in site.cluster.files else 0
     assert site.publish(a=Fitness("a", 1)) + site.publish() == [WHOLE]
     assert site.cluster.snapshot.fitness[1]["a"].revision == 1
-
-
-def test_more_than_a_hundred_services_need_all_nodes_upgraded():
-    def define(name, version):
-        ring = SimpleNamespace(nodeid=1, members=(), quorate=True, quorum_overlap="", witness=None)
-        ring.cluster_version = ClusterVersion.of([ProgramVersion(2, "ling", "totemd", version, is_present=False)])
-        view = View(RunnerWorld(EARLIER_SERVICES_MAX).snapshot, ring, [], {}, "")
-        validate_change(view, name, Definition(Resources(("new.service",))))
-
-    define("web", "0.4.0")
-    define("new", "0.5.0")
-    with pytest.raises(Refused, match="needed for more than 100 services"):
-        define("new", "0.4.0")
 
 
 def test_first_entries_are_gathered_unless_they_show_a_copy():

@@ -5,12 +5,11 @@ from test_ha_decisions import Node, RunnerWorld, Workload
 
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.core.guests.arrival import HOLD_S, UNCLAIMED_S, URGENT_S
-from totemd.ha.core.guests.departure import LEAVING_S, READY_S, why_not_live
+from totemd.ha.core.guests.departure import LEAVING_S, READY_S
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.local.starts import STARTS_MAX
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
-from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
-from totemd.ha.core.model.reports import NodeReport
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.ports import Purpose
 from totemd.ownership.marks import Mark
@@ -72,8 +71,6 @@ class Guest(Workload):
 
 
 class Hypervisor(Node):
-    version = ""
-
     def __init__(self, cluster, nodeid):
         super().__init__(cluster, nodeid)
         self.runner = Runner(self.me, self, "first", HOST_MIB)
@@ -83,22 +80,15 @@ class Hypervisor(Node):
         self.workloads.setdefault(name, Guest(self, name))
         return super().workload(name, definition)
 
-    def write(self, path, data, if_version, done):
-        if self.version and path == f"{NODES}/{self.nodeid}":
-            data = encode(replace(decode(NodeReport, data), version=self.version))
-        super().write(path, data, if_version, done)
-
 
 class Site(RunnerWorld):
     """Three hosts, of which the first runs the guests."""
 
     is_shutting_down = False
 
-    def __init__(self, *others, old_nodes=(), **settings):
+    def __init__(self, *others, **settings):
         super().__init__()
         self.nodes = {nodeid: Hypervisor(self, nodeid) for nodeid in self.nodes}
-        for nodeid in old_nodes:
-            self.nodes[nodeid].version = "0.4.0"
         for name in ("web", *others):
             self.add(name, **settings)
         assert set(self.run()) == {1}
@@ -294,19 +284,14 @@ def test_a_guest_is_saved_if_the_record_of_its_target_does_not_come_back(monkeyp
     assert not site.copies
 
 
-def test_a_refusal_names_the_first_of_several_outdated_nodes():
-    site = Site(old_nodes=(2, 3))
-    assert "<2>" in why_not_live(site.placement, None, "<{}>".format)
-
-
-def test_beside_the_previous_release_a_move_saves_and_resumes():
-    site = Site(old_nodes=(3,))
+def test_without_room_on_the_target_a_move_saves_and_resumes():
+    site = Site(memory_mib=2 * HOST_MIB)
     site.request(2, Manner.LIVE)
-    site.assert_stays("on n3 is older than release 0.5")
+    site.assert_stays("n2 has no room")
     assert site.request(2) == [2]
     assert site.source.purpose is Purpose.MOVE
     assert site.record.migration.ending is Ending.NOT_LIVE
-    assert "did not move live, because totemd-services on n3" in site.nodes[1].notes[-1][1]
+    assert "did not move live, because n2 has no room" in site.nodes[1].notes[-1][1]
 
 
 def test_a_guest_that_cannot_migrate_is_saved_unless_the_drain_forbids_it():
@@ -616,7 +601,7 @@ def test_a_guest_that_keeps_starting_moves_by_a_stop():
 
 
 def test_a_failed_guest_leaves_even_a_node_that_is_drained_live():
-    site = Site(old_nodes=(3,))
+    site = Site(memory_mib=2 * HOST_MIB)
     site.drain(1, manner=Manner.LIVE)
     site.source.after_start = State.FAILED
     site.source.state = State.FAILED

@@ -16,10 +16,11 @@ from totemd.ha.core.guests.handover import (
 )
 from totemd.ha.core.model.conditions import EVIDENCE_LENGTH_MAX, Condition, Effect, gravest, if_any
 from totemd.ha.core.model.definitions import Definition, Resources, Supervision, unit_advice
-from totemd.ha.core.model.entries import as_condition, observation_in, with_conditions, with_findings
+from totemd.ha.core.model.entries import as_condition, observation_in, with_findings
 from totemd.ha.core.model.inquiries import Inquiry, LogInquiry, Neighbour
 from totemd.ha.core.model.job_runs import JobRun, latest_runs
 from totemd.ha.core.model.memory import MEMORY_MAX_MIB
+from totemd.ha.core.model.migrations import with_conditions
 from totemd.ha.core.model.observation import (
     CLEAR,
     PENDING,
@@ -188,8 +189,8 @@ def test_an_observation_comes_whole_through_the_fields_of_the_previous_release(p
     for activity in (CLEAR, present("a"), unseen("blind", CLEAR), unseen("blind", present("a"))):
         seen = combine(replace(activity, max_age_s=60), replace(part, max_age_s=5))
         entry = with_findings(Fitness("web"), seen, seen.conditions, ())
-        assert (entry.observation.ability, entry.observation.is_forecast) == (ability, is_forecast)
-        earlier = with_conditions(replace(entry, conditions=()))
+        stored = replace(entry.observation, ability=ability, obstacle=seen.obstacle, is_forecast=is_forecast)
+        earlier = with_conditions(replace(entry, conditions=(), observation=stored))
         assert observation_in(earlier, earlier.conditions) == replace(
             activity, conditions=part.conditions, max_age_s=60
         )
@@ -198,6 +199,7 @@ def test_an_observation_comes_whole_through_the_fields_of_the_previous_release(p
 def test_the_problem_in_an_earlier_report_gets_its_kind_and_its_certainty():
     def problem(seen=CLEAR, **fields):
         entry = replace(with_findings(Fitness("web"), seen, (), ()), problem="m", **fields)
+        entry = replace(entry, observation=replace(entry.observation, ability=seen.ability, obstacle=seen.obstacle))
         bar = with_conditions(entry).conditions[0]
         assert (bar.effect, bar.text) == (Effect.BARS, "m")
         return bar.kind, bar.is_certain
@@ -220,13 +222,12 @@ def test_the_warnings_in_an_earlier_report_keep_their_effects():
         assert as_condition(Caveat(f"{kind}:2001:db8::1", "text")) == expected
 
 
-def test_an_acknowledged_warning_comes_last_and_leaves_the_summary():
+def test_an_acknowledged_warning_comes_last():
     accepted, other = (Condition("missing", path, f"no {path}", Effect.LAST_RESORT) for path in "ab")
     seen = combine(Observation(conditions=(accepted, other)), PENDING)
     entry = with_findings(Fitness("web"), seen, seen.warnings, [accepted.id])
     assert entry.conditions == (other, accepted)
     assert [warning.id for warning in entry.warnings] == [other.id, accepted.id]
-    assert (entry.warning, entry.observation.obstacle, entry.observation.is_pending) == ("no b", "no b", True)
 
 
 def test_only_a_disk_or_a_payload_has_state():

@@ -166,7 +166,7 @@ def test_a_possible_copy_prevents_a_takeover(way_out):
     cluster.run()
     assert "service_failover.unobserved" in findings(cluster)
     assert "may be active on n2 (no answer)" in status(cluster).no_takeover
-    assert cluster.placement.sightings.fitness[2].stray, "release 0.4.0 must wait too"
+    assert cluster.placement.sightings.fitness[2].stray
     owner.term = ""
     assert cluster.run(100) == []
     assert "acknowledge web unobserved:2" in status(cluster).reason

@@ -9,12 +9,14 @@ import pytest
 from test_ha_decisions import RunnerWorld
 
 from totemd.documents import encode, encode_tersely
-from totemd.ha.core.lifecycle import service
+from totemd.ha.core.lifecycle import inheritance
 from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.lifecycle.failback import DELAYS_S, PROVEN_S, Failback
+from totemd.ha.core.lifecycle.leaving import AWAIT_S, DEPENDENTS_S, IDLE_TENURE_S
 from totemd.ha.core.local.incidents import FORGIVEN_S, Incidents
 from totemd.ha.core.local.local_copy import LocalCopy
 from totemd.ha.core.local.situation import Situation
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, Resources
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import FENCE_DEVICES, NODES, OWNERS
@@ -23,7 +25,7 @@ from totemd.ha.core.model.signals import SIGNAL_AFTER_S, Signal, Signals, as_ent
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.templates import cleanup_of, instance_of
 from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S, SETTLED_S, DaemonRestart
-from totemd.ha.core.node.reporter import ENTRY_BYTES_MAX, REPORT_BYTES_MAX, Reporter
+from totemd.ha.core.node.reporter import ENTRY_BYTES_MAX, REPORT_BYTES_MAX, Reporter, _shortened
 from totemd.ha.core.node.shutdown import ANSWER_S, HURRY_S, LINGER_S, RELEASE_S, STAY_S, TOGETHER_S, Phase, Shutdown
 from totemd.ha.core.placing.eligibility import NO_RUNNER, NOT_EXAMINED, SHUTTING_DOWN
 from totemd.ha.core.placing.placement import Placement
@@ -129,20 +131,20 @@ def test_the_waits_are_those_of_the_specification():
         f"F = {ownership.DRIFT} × (G + max(K, 2 W / {ownership.SOFTDOG_RATE})) + {ownership.KILL_MARGIN_S} s",  # noqa: RUF001
         f"acts within {ownership.SETTLE_S:g} s",
         f"unacknowledged for {SIGNAL_AFTER_S:g} s",
-        f"unable to start for {service.IDLE_TENURE_S:g} s",
-        f"not acknowledged within {service.ADOPT_S:g} s",
+        f"unable to start for {IDLE_TENURE_S:g} s",
+        f"not acknowledged within {inheritance.ADOPT_S:g} s",
         f"after {NO_RUNNER_WAIT_S:g} s of quorum, or after {SILENT_RUNNER_WAIT_S:g} s",
         f"raises G to at least {RESTART_GRACE_S:g} s",
         f"lease term has lasted {SETTLED_S:g} s",
         f"or tried for {RELEASE_S:g} s",
         f"STOPPING, and waits up to {ANSWER_S:g} s",
-        f"first waits up to {service.DEPENDENTS_S:g} s",
+        f"first waits up to {DEPENDENTS_S:g} s",
         f"for the first {TOGETHER_S:g} s",
         f"also waits up to {LINGER_S:g} s",
         f"end after {HURRY_S:g} s without quorum",
         f"ends {STAY_S:g} s after GOING",
         f"failures from {FORGIVEN_S:g} s before",
-        f"after a wait of {service.AWAIT_S:g} s",
+        f"after a wait of {AWAIT_S:g} s",
         f"better node waits {DELAYS_S[0]:g} s",
         f"on the target for {PROVEN_S / 60:g} min",
         f"{DELAYS_S[1] / 60:g} min, {DELAYS_S[2] / 3600:g} h, {DELAYS_S[3] / 3600:g} h and {DELAYS_S[4] / 3600:g} h",
@@ -193,6 +195,12 @@ def test_an_oversized_report_is_shortened_and_then_left_alone():
         assert (len(units), len(shortened.problem)) == (32, 1056), "halving ends as soon as the entry fits"
         reporter.step(now, "", leaving=False)
         assert node.writes == []
+
+
+def test_the_shortest_entry_keeps_its_gravest_condition():
+    bar = Condition("unfit", "", "x" * 300, Effect.BARS)
+    entry = Fitness("web", conditions=(bar, Condition("missing", "a", "no a")))
+    assert _shortened(entry, 1).conditions == (replace(bar, evidence="x" * 8),)
 
 
 def test_a_failback_is_put_off_only_after_one_that_did_not_last(cluster):
@@ -337,26 +345,6 @@ def test_a_running_guest_moves_only_to_a_qemu_that_is_known_to_be_as_new(cluster
         source, target = versions
         candidates = place(cluster, replace(WEB, allow=(1, 2), request=request)).eligibility.candidates
         assert candidates == ([1, 2] if target >= source else [1])
-
-
-@pytest.mark.parametrize(
-    ("guest", "qemu_version", "suits_older"),
-    [
-        (Exposure(qemu_version=(7, 2)), (10, 0), True),
-        (Exposure(qemu_version=(7, 2), has_aliases=True), (7, 2), True),
-        (Exposure(qemu_version=(7, 2), has_aliases=True), (10, 0), False),
-        (Exposure(qemu_version=(7, 2), needs_record=True), (7, 2), False),
-    ],
-)
-def test_a_guest_moves_to_release_0_5_only_if_its_definition_describes_it(cluster, guest, qemu_version, suits_older):
-    """[MIG-15]"""
-    cluster.put(f"{OWNERS}/web", encode(OwnerRecord(cluster.nodes[1].me, Terms())))
-    for version, suits in {"0.5.0": suits_older, "0.6.0": True}.items():
-        for nodeid, exposure in {1: guest, 2: Exposure(qemu_version=qemu_version)}.items():
-            services = (Fitness("web", exposure=exposure),)
-            report = replace(cluster.snapshot.reports[nodeid], services=services, version=version)
-            cluster.put(f"{NODES}/{nodeid}", encode(report))
-        assert (2 in place(cluster, replace(WEB, allow=(1, 2))).eligibility.candidates) == suits
 
 
 def test_a_claim_gives_its_true_reason(cluster):

@@ -7,7 +7,7 @@ from totemd.documents import encode
 from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
-from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ownership.rules import Terms
 from totemd.ownership.states import State
@@ -130,17 +130,13 @@ def test_two_services_gain_addresses_at_once():
     assert (cluster.run(), cluster.snapshot.unexplained_owners) == ([], {})
 
 
-@pytest.mark.parametrize("cause", ["replaced", "guest", "older runner", "failure"])
+@pytest.mark.parametrize("cause", ["replaced", "guest", "failure"])
 def test_otherwise_the_service_restarts(cause):
     cluster, owner = running()
     change(cluster, 1)
     cluster.run()
     if cause == "guest":
         owner.units = (ManagedUnit("ha-qemu@vm.service"),)
-    elif cause == "older runner":
-        cluster.nodes[3].has_store = False
-        cluster.put(f"{NODES}/3", encode(replace(cluster.snapshot.reports[3], version="0.5.0")))
-        cluster.run()
     elif cause == "failure":
         owner.state = State.FAILED
     hosts = [2] if cause == "replaced" else [1, 2]

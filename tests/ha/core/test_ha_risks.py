@@ -59,7 +59,7 @@ def test_a_disk_is_taken_over_only_if_it_is_fenced_or_accepted(cure):
     assert cluster.run(1000) == ([2] if cure else [])
 
 
-def test_a_disk_of_an_earlier_release_is_taken_over_as_before():
+def test_a_disk_that_the_definition_does_not_list_is_taken_over():
     cluster, owner = running()
     owner.units = (ManagedUnit("a.mount", disk=True),)
     cluster.run()
@@ -111,7 +111,7 @@ def test_a_disk_that_leaves_the_service_counts_until_it_is_unmounted():
     assert (cluster.run(), cluster.record.terms.mode) == ([1], AUTOMATIC)
 
 
-def test_only_a_service_with_a_disk_has_a_key_that_the_previous_release_lacks():
+def test_only_a_service_with_a_disk_has_the_keys_for_fencing():
     assert b"fencing" not in encode(Definition(UNITS))
     assert b"disks_to_fence" not in encode(Definition(UNITS))
     assert decode(Definition, encode(Definition(UNITS, **DISK))) == Definition(UNITS, **DISK)

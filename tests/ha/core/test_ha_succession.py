@@ -28,12 +28,12 @@ def with_former(release="", **settings):
     cluster = RunnerWorld()
     cluster.files.clear()
     node = cluster.nodes[1]
-    write = node.write
-    if release:
-        node.write = lambda path, data, *rest: write(path, as_written_by(release, path, data), *rest)
     define(cluster, "former", PASSED, prefer=(1,), **settings)
     assert cluster.run() == [1]
     node.workloads["former"].is_slow = True
+    write = node.write
+    if release:
+        node.write = lambda path, data, *rest: write(path, as_written_by(release, path, data), *rest)
     return cluster
 
 
@@ -58,12 +58,10 @@ def edit_record(cluster, **changes):
 
 
 @pytest.mark.parametrize("how", ["removed", "edited", "edited in place"])
-def test_the_successor_waits_for_the_stop_on_a_runner_that_does_not_report_it(how):
+def test_the_successor_waits_for_the_stop_on_a_runner_that_is_too_old(how):
     cluster = with_former(release="0.5.0")
     pass_on(cluster, how)
     assert cluster.run(LONG_S, 60) == []
-    # Only this holds back a runner of that release.
-    assert {2, 3} <= set(cluster.placement.sightings.strays)
     assert view(cluster).state("web")[0] is State.WAITING
     cluster.nodes[1].workloads["former"].state = State.STOPPED
     assert cluster.run() == [2]

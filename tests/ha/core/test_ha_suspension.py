@@ -207,7 +207,7 @@ def test_only_a_setup_that_has_run_costs_a_host(settings, versions, changes, is_
     assert (is_fed(site) and not site.calls) == is_spared
 
 
-def test_an_agent_that_the_previous_release_has_started_does_not_count_as_edited():
+def test_an_agent_of_unknown_version_does_not_count_as_edited():
     site = Site(**WATCHDOG)
     site.owner.started_versions = (0,)
     site.owner.state = State.RUNNING
@@ -233,7 +233,7 @@ def test_the_setup_that_has_run_outlasts_a_release():
     assert site.record.ran_with != Setup()
 
 
-def test_a_service_that_ran_under_the_previous_release_is_fenced():
+def test_a_service_that_ran_with_an_unrecorded_setup_is_fenced():
     site = never_run(**WATCHDOG)
     path = f"{OWNERS}/web"
     site.put(path, encode(replace(site.record, ran_on=1, ran_with=Setup(), previous=site.snapshot.versions[path])))

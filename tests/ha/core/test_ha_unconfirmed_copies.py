@@ -33,7 +33,7 @@ def test_a_running_proposed_payload_bars_all_but_the_pinned_node(acknowledged):
     cluster.change(started=True, allow=(2, 3), prefer=(2,), acknowledged=acknowledged)
     assert cluster.run(100) == []
     entry = cluster.snapshot.fitness[1]["web"]
-    assert entry.stray, "release 0.5.0 must wait too"
+    assert entry.stray
     assert entry.unobserved
     cluster.change(allow=())
     assert cluster.run(10) == [1]

@@ -116,8 +116,7 @@ def test_a_guest_of_the_previous_release_survives_the_upgrade_of_totemd_and_qemu
         boot(site)
         move(site, same_qemu, is_live=True)
         site.monitor(same_qemu, "eject -f ide2-cd0")
-        # The previous release's totemctl does not know this reason.
-        assert "its release of totemd" in site.shell(first, f"totemctl service move vm1 {older} 2>&1", check=False)
+        move(site, older, is_live=True)
 
         for method in ("--live", "--save"):
             site.shell(first, f"rm -rf {WRAPPER} /opt/trixie")

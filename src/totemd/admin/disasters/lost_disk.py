@@ -9,6 +9,7 @@ from totemd.admin.session import Session
 from totemd.client.records import sees_peer
 from totemd.errors import OperatorError, printable
 from totemd.ha.admin.requests import find_service
+from totemd.ha.core.model.conditions import bar_among
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.warning_kinds import MISJUDGED_DISK, OUTDATED_DISK, REPLICATION
 from totemd.ha.status import View
@@ -91,10 +92,12 @@ def _running_elsewhere(view: View) -> str:
 
 
 def _is_current(report: Fitness, resource: str) -> bool:
-    ids = {one.id for one in report.warnings}
+    ids = {one.id for one in report.conditions if one.is_warning}
     if f"{MISJUDGED_DISK}:{resource}" in ids:
         return True
-    return not report.problem or (f"{REPLICATION}:{resource}" in ids and f"{OUTDATED_DISK}:{resource}" not in ids)
+    if bar_among(report.conditions) is None:
+        return True
+    return f"{REPLICATION}:{resource}" in ids and f"{OUTDATED_DISK}:{resource}" not in ids
 
 
 def _resources(view: View, name: str) -> list[str]:

@@ -27,12 +27,10 @@ from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.naming import in_ranges
 from totemd.record import record
-from totemd.releases import PREVIOUS, Feature, Release
 from totemd.written import decode_text
 
 DESCRIPTION_BYTES_MAX: Final = 16384
 DEVICES_MAX: Final = 8
-SEVERAL_DEVICES: Final = Feature("having several fence devices for a node", Release(0, 5))
 
 _LOCAL: Final = "The agent runs as root, and its parameters are secret."
 
@@ -87,7 +85,7 @@ def set_device(
     # An old node without a connected runner is no obstacle: no service counts on its device (`View.fenceable`).
     if old := sorted(view.too_old.intersection(view.present.values())):
         raise CommandError(f"totemd-services on {view.label(*old)} is too old for fencing: upgrade it first", "invalid")
-    agents, data = _described(view, (file, *more_files))
+    agents, data = _described((file, *more_files))
     device = FenceDevice(" and ".join(agent.name for agent in agents), timeout_s)
     device.validate()
     for agent in agents:
@@ -104,7 +102,6 @@ def set_device(
             {"do": "put", "path": f"{FENCE_DEVICES}/{nodeid}", "data": encode(device), "mode": 0o644},
         ]
     )
-    session.services.account_for_fence_devices()
     _warn_about_exposure(session, agents)
     if view.ring.quorum_overlap:
         session.warn(f"no node will be fenced, because {view.ring.quorum_overlap}")
@@ -117,8 +114,6 @@ def set_device(
             session.warn(f"from a node without a device, these services no longer fail over automatically: {names}")
     if nodeid in view.too_old:
         session.warn(f"{view.label(nodeid)} was last seen with an old release: upgrade it, or it is not fenced")
-    elif nodeid not in {*view.present.values(), *view.snapshot.reports, *view.members}:
-        session.warn(f"{view.label(nodeid)} is down. If it is older than {PREVIOUS}, upgrade it, or it is not fenced")
     return DeviceResult(nodeid, summary)
 
 
@@ -145,7 +140,6 @@ def remove_device(session: Session, node: NodeName, force: bool = False) -> Devi
             f"with --fencing auto, or to leave {view.label(nodeid)} out of --allow; --force overrides this",
             "invalid",
         )
-    session.services.account_for_fence_devices(without=nodeid)
     session.store.change(device_removal(nodeid))
     for name, definition in view.snapshot.definitions.items():
         if not view.relies_on_device(name, nodeid):
@@ -203,7 +197,7 @@ def _read(file: str) -> str:
         raise CommandError(str(error), "invalid") from None
 
 
-def _described(view: View, files: Sequence[str]) -> tuple[list[Agent], bytes]:
+def _described(files: Sequence[str]) -> tuple[list[Agent], bytes]:
     """Return the devices in `files`, and their description as it is stored."""
     agents = []
     texts = []
@@ -216,8 +210,6 @@ def _described(view: View, files: Sequence[str]) -> tuple[list[Agent], bytes]:
         raise CommandError(f"a node can have at most {limits}", "invalid")
     if any(first.is_same_device(second) for first, second in combinations(agents, 2)):
         raise CommandError("two descriptions are the same: each must name its own device or outlet", "invalid")
-    if len(agents) > 1 and (refusal := view.version.refusal(SEVERAL_DEVICES)):
-        raise CommandError(refusal, "invalid")
     return agents, data
 
 

@@ -10,7 +10,7 @@ from totemd.diagnosis.health import file_checks
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, evaluate, further_failures, verdict
 from totemd.diagnosis.names import counted
-from totemd.limits import EARLIER_SERVICES_MAX
+from totemd.limits import FEW_SERVICES_MAX
 from totemd.naming import abbreviated
 from totemd.record import replace
 
@@ -19,7 +19,7 @@ def check_health(state: Measured) -> Iterator[Finding]:
     """Report each health check that failed or could not be evaluated, or that all passed."""
     results = evaluate(state)
     failures = further_failures(results)
-    if state.services and len(state.services.services) > EARLIER_SERVICES_MAX:
+    if state.services and len(state.services.services) > FEW_SERVICES_MAX:
         # In smaller clusters, scripts may expect a line for each service.
         failures = grouped(failures)
     yield from map(_rated, failures)

@@ -13,7 +13,7 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
 from totemd.client.files import FileEntry
 from totemd.client.records import WitnessStatus
-from totemd.documents import encode, padded
+from totemd.documents import encode
 from totemd.files.core.survey_results import UNRESPONSIVE_S, StoreReport, SurveyResults
 from totemd.files.trust import root_only
 from totemd.ha.core.model.definitions import Definition, Policy
@@ -40,8 +40,6 @@ SURVEY_WAIT_S: Final = 0.1
 CONFLICTS_S: Final = 30.0
 """How long a write is retried while it conflicts with other clients' changes."""
 
-_PADDING_RELEASE: Final = "0.5"
-"""Its stores have no reserved room, and accept an on-call token's change only with the padding."""
 
 _DIRECTORIES: Final = (ROOT, DEFINITIONS, OWNERS, NODES)
 WRITES_MAX: Final = FILES_STEPS_MAX - len(_DIRECTORIES) - 1
@@ -76,7 +74,6 @@ class Access:
         self._previous = previous
         self._read_version: int | None = None
         """The version of the shared files that this connection has read last."""
-        self._pads = False
         self._reports_due = inf
         self._survey_wait_s = SURVEY_WAIT_S
         """How long the next view waits for the stores' reports."""
@@ -84,7 +81,6 @@ class Access:
     def view(self) -> View:
         """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
         store = self.files.status()
-        self._pads = store.get("release") == _PADDING_RELEASE
         snapshot = self._previous
         if snapshot is None or store["version"] != self._read_version:
             snapshot = self._snapshot()
@@ -133,7 +129,7 @@ class Access:
         try:
             return [one.entries[RUNNER_ENTRY] for one in self.daemon.member_records() if RUNNER_ENTRY in one.entries]
         except Refused:
-            # The status must work even if this daemon is too old to keep records.
+            # The status must work even if this daemon keeps no member records.
             return []
 
     def _snapshot(self) -> Snapshot:
@@ -145,7 +141,7 @@ class Access:
             entries = tree.entries
             version = tree.version
         except Refused:
-            # The tree is missing, or the store is too old or too busy to read it at once.
+            # The tree is missing, or the store is too busy to read it at once.
             entries = self._listing()
         self._contents = {}
         for entry in entries:
@@ -224,7 +220,7 @@ class Access:
             # Every operation rewrites the policy, so two that were decided at the same time conflict.
             for path, document in {POLICY: snapshot.policy, **writes}.items():
                 step: dict[str, object] = (
-                    {"do": "remove"} if document is None else {"do": "put", "data": self._encode(document)}
+                    {"do": "remove"} if document is None else {"do": "put", "data": encode(document)}
                 )
                 steps.append({**step, "path": path, "if_version": snapshot.versions.get(path, 0)})
             try:
@@ -236,9 +232,6 @@ class Access:
                 if error.code not in ("conflict", "exists", "not_found") or spent_s > CONFLICTS_S:
                     raise
             time.sleep(random.uniform(0, min(spent_s, 1)))
-
-    def _encode(self, document: Definition | Policy | OwnerRecord) -> bytes:
-        return padded(encode(document)) if self._pads else encode(document)
 
     def change(self, steps: Sequence[Mapping[str, object]]) -> int:
         """Apply a transaction as root, and return its version."""
@@ -259,7 +252,7 @@ def _as_reported(replica: Replica, report: StoreReport | None) -> Replica:
 
 def fits_one_transaction(writes: Writes) -> bool:
     """Return whether `Access.write` can store all of these. The rest of a frame suffices for the steps' other keys."""
-    size = sum(map(len, writes)) + sum(len(padded(encode(document))) for document in writes.values() if document)
+    size = sum(map(len, writes)) + sum(len(encode(document)) for document in writes.values() if document)
     return len(writes) <= WRITES_MAX and size <= MESSAGE_SIZE_MAX
 
 

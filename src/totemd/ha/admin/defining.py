@@ -12,14 +12,15 @@ from totemd.ha.admin.settings import applied, needs_inquiry, same_parts, validat
 from totemd.ha.core.model.contradictions import awaits_vetting
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.core.model.migrations import stored_forms
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.core.model.warning_kinds import VITAL
-from totemd.ha.settings import DEFAULTS, Settings, with_values
+from totemd.ha.settings import DEFAULTS, Settings
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX
 from totemd.ownership.migration import Manner
-from totemd.ownership.rules import reservation
+from totemd.ownership.rules import AUTOMATIC, FOLLOWING, reservation
 from totemd.record import record, replace
 
 
@@ -96,7 +97,9 @@ def definition_writes(view: View, name: str, new: Definition, preview: Preview |
     writes = dict(log_removals(view, name))
     # A command's inquiry does not probe the addresses that the service has already.
     is_unchecked = awaits_vetting(view.snapshot.definitions.get(name), view.snapshot.owners.get(name))
-    new = replace(new, is_unchecked=is_unchecked)
+    # Release 0.6 reads this; it goes with the next release.
+    mode = FOLLOWING if new.follow else AUTOMATIC
+    new = replace(new, is_unchecked=is_unchecked, terms=replace(new.terms, mode=mode))
     if preview and preview.adopt and name not in view.names and not view.held(name):
         # The running copy has no deadline yet, so no other node may start the service until it is adopted.
         path = f"{OWNERS}/{name}"
@@ -122,8 +125,7 @@ def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessm
         stateful = storage.is_stateful(view, name, old, {})
     others = (one for other, one in view.snapshot.definitions.items() if other != name)
     new = applied(settings, old, others, stateful=stateful)
-    # Release 0.4.0 did not store this for the same command.
-    is_same = old in (new, with_values(new, {"fixed_startup": False}))
+    is_same = old in stored_forms(new)
     if proposal.accepts_unfenced:
         ids = storage.mount_warnings(view, name, new, answers)
         new = replace(new, acknowledged=tuple(sorted(ids.union(new.acknowledged))))

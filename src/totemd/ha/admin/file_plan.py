@@ -10,7 +10,7 @@ from totemd.ha.admin.access import Writes, check_writable, fits_one_transaction
 from totemd.ha.admin.bequests import Bequest
 from totemd.ha.admin.defining import definition_writes, with_forced_units
 from totemd.ha.admin.differences import ServiceAction, ServiceDifference, ServiceEffect, SettingDifference, digest
-from totemd.ha.admin.handovers import HANDOVERS, Handover, find_handovers, is_wanted, present_units
+from totemd.ha.admin.handovers import Handover, find_handovers, is_wanted, present_units
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, deletions, is_at_rest, removal, stop_request
@@ -217,13 +217,8 @@ class FilePlan:
                 raise Refused("invalid", f"{text}; to rename or replace {user}, apply all services with --prune")
 
     def _check_giver(self, handover: Handover) -> None:
-        giver = handover.giver
-        if giver not in self.awaited:
-            return
-        changeable(self.view, giver)
-        if refusal := self.view.version.refusal(HANDOVERS):
-            text = f"{handover.part} belongs to service {giver}, and {refusal}"
-            raise Refused("invalid", f"{text}; until then, first run `totemctl service stop {giver}`")
+        if handover.giver in self.awaited:
+            changeable(self.view, handover.giver)
 
     def _objections_to_stop(self, name: str, new: Definition) -> tuple[str, ...]:
         """Object if what a handover stops would stay down."""
@@ -263,7 +258,7 @@ class FilePlan:
         path = f"{DEFINITIONS}/{name}"
         if old and self._only_acknowledges(name):
             # Like `service acknowledge`, this is no request, which would resume a suspended service.
-            return {path: storage.with_mode(view, replace(old, acknowledged=new.acknowledged), view.fenceable)}
+            return {path: replace(old, acknowledged=new.acknowledged)}
         if needs_inquiry(old, new) and name not in self._answers:
             # This only counts towards the transaction's size. `unexamined` keeps it from being stored.
             return {path: new}
@@ -291,9 +286,8 @@ class FilePlan:
             return writes
         bequest = Bequest(self.view, name, givers, units)
         writes = {**writes, path: bequest.numbered(new)}
-        # A store of release 0.5.0 refuses such a record, and an adoption needs a reservation in its place.
-        may_create = not self.view.version.refusal(HANDOVERS) and f"{OWNERS}/{name}" not in writes
-        if may_create and (first := bequest.first_record(new)):
+        # An adoption needs a reservation in place of such a record.
+        if f"{OWNERS}/{name}" not in writes and (first := bequest.first_record(new)):
             return {**writes, f"{OWNERS}/{name}": first}
         if text := bequest.why_pin_is_needed(new):
             raise Refused("invalid", text)

@@ -5,7 +5,6 @@ definition records that it has run. Whichever run of the command comes next can 
 """
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final
 
 from totemd.ha.admin.access import Writes
 from totemd.ha.admin.requests import why_pending
@@ -15,9 +14,6 @@ from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.settings import BLANK
 from totemd.ha.status import View
 from totemd.record import record, replace
-from totemd.releases import Feature, Release
-
-HANDOVERS: Final = Feature("a handover from a running service", Release(0, 6))
 
 
 @record

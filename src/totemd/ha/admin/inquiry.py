@@ -14,6 +14,7 @@ from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.access import Access, pause
 from totemd.ha.admin.settings import has_new_check
 from totemd.ha.core.model.definitions import QEMU_UNIT
+from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogInquiry
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
@@ -138,7 +139,8 @@ def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> b
 
     reports = view.placement(name).sightings.fitness if name in view.snapshot.definitions else {}
     return all(
-        failed(answer.warnings) == failed(report.warnings) and answer.qemu_version == report.exposure.qemu_version
+        failed(answer.warnings) == failed(as_caveats(report.conditions))
+        and answer.qemu_version == report.exposure.qemu_version
         for nodeid, answer in answers.items()
         if (report := reports.get(nodeid))
     )

@@ -167,7 +167,7 @@ def is_refused(view: View, name: str) -> bool:
     """Return whether the owner has given a move up, and does not try again yet."""
     placement = view.placement(name)
     report = placement.sightings.fitness.get(placement.standing.owner)
-    return report is not None and any(warning.id == f"{MOVE_REFUSED}:{name}" for warning in report.warnings)
+    return report is not None and any(warning.id == f"{MOVE_REFUSED}:{name}" for warning in report.conditions)
 
 
 def has_move_to_cancel(view: View, name: str) -> bool:

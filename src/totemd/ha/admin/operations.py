@@ -8,7 +8,7 @@ from typing import Final
 from totemd.client import Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
-from totemd.ha.admin import moves, own_shell, storage
+from totemd.ha.admin import moves, own_shell
 from totemd.ha.admin.access import (
     WRITES_MAX,
     Access,
@@ -35,7 +35,6 @@ from totemd.ha.admin.requests import (
     obstacle,
     removal,
     request,
-    require,
     stop_request,
     successor,
     why_pending,
@@ -67,11 +66,10 @@ from totemd.ha.status import (
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX
 from totemd.naming import abbreviated
-from totemd.ownership.migration import LIVE_MIGRATION, Ending, Manner, Migration
-from totemd.ownership.rules import FROZEN, UNFENCED, OwnerRecord
+from totemd.ownership.migration import Ending, Manner, Migration
+from totemd.ownership.rules import FROZEN, OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import record, replace
-from totemd.releases import Feature, Release
 
 POLL_S: Final = 0.1
 REPORTS_S: Final = 10.0
@@ -81,10 +79,6 @@ This includes the time that totemd-services may need to start on those nodes.
 """
 START_PIN_S: Final = 30.0
 """Seconds to wait for the end of a pin that only covers a start (OWN-42)."""
-
-_RESTARTS: Final = Feature("restarts", Release(0, 3))
-_DISCARDING: Final = Feature("--discard-memory", Release(0, 6))
-_OWN_MAINTENANCE: Final = Feature("the maintenance of one service", Release(0, 3))
 
 
 @record
@@ -290,8 +284,6 @@ class Admin:
 
         def decide(view: View) -> Writes:
             definition = changeable(view, name)
-            if refusal := view.version.refusal(_DISCARDING):
-                raise Refused("invalid", f"{refusal}; until then, run `totemctl files rm /guests/GUEST.run` first")
             if not (discarded := _unloadable(view, name)):
                 text = f"nothing was changed: no node has failed to load the memory of a guest of {name}"
                 raise Refused("invalid", f"{text}; leave out --discard-memory")
@@ -309,7 +301,6 @@ class Admin:
             definition = changeable(view, name)
             if not definition.started:
                 raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` instead")
-            require(view, _RESTARTS)
             check_startable(view, name)
             return request(view, name, definition, restarts=True)
 
@@ -355,26 +346,10 @@ class Admin:
             if len(after) > SERVICE_ACKNOWLEDGED_MAX:
                 raise Refused("invalid", f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
             if after != before:
-                new = replace(definition, acknowledged=tuple(sorted(after)))
-                return {f"{DEFINITIONS}/{name}": storage.with_mode(view, new, view.fenceable)}
+                return {f"{DEFINITIONS}/{name}": replace(definition, acknowledged=tuple(sorted(after)))}
             return {}
 
         return Operation(bool(self._access.write(decide, despite_maintenance=True)))
-
-    def account_for_fence_devices(self, without: NodeId = 0) -> None:
-        """Update the definitions' modes after a node has got a device, or before the node `without` loses its own."""
-
-        def decide(view: View) -> Writes:
-            writes = {}
-            for name, old in view.snapshot.definitions.items():
-                # A new device only ends the mode, so that it is never refused.
-                if without or old.terms.mode == UNFENCED:
-                    new = storage.with_mode(view, old, view.fenceable - {without})
-                    if new != old:
-                        writes[f"{DEFINITIONS}/{name}"] = new
-            return writes
-
-        self._access.write(decide, despite_maintenance=True)
 
     def stop(self, name: str) -> Operation:
         """Stop a service until it is started again."""
@@ -395,10 +370,8 @@ class Admin:
             definition, service, placement = changeable(view, name), view.service(name), view.placement(name)
             if not definition.started:
                 raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` first")
-            if manner is Manner.LIVE:
-                require(view, LIVE_MIGRATION)
-                if not service.has_guests:
-                    raise Refused("invalid", f"{name} cannot move live, because it has no unit ha-qemu@NAME.service")
+            if manner is Manner.LIVE and not service.has_guests:
+                raise Refused("invalid", f"{name} cannot move live, because it has no unit ha-qemu@NAME.service")
             source = placement.standing.owner
             target = nodeid or successor(view, name)
             plan.clear()
@@ -432,8 +405,6 @@ class Admin:
         self._access.await_stores()
         view = self._access.current_view()
         check_writable(view, ())
-        if manner is Manner.LIVE:
-            require(view, LIVE_MIGRATION)
         destinations = rebalance(view.placements, view.absent_stores)
         answers = try_guests(self._access, view, destinations)
         if answers:
@@ -472,7 +443,6 @@ class Admin:
             source = view.placement(name).standing.owner
             if not moves.has_move_to_cancel(view, name):
                 return {}
-            require(view, LIVE_MIGRATION)
             return request(view, name, definition, manner=Manner.CANCEL)
 
         def pending(view: View) -> str:
@@ -541,8 +511,6 @@ class Admin:
         forecasts: list[Forecast] = []
 
         def decide(view: View) -> Writes:
-            if manner is Manner.LIVE:
-                require(view, LIVE_MIGRATION)
             moved[:] = view.owned_by(nodeid)
             forecasts[:] = [view.forecast(nodeid, Event.DRAIN)]
             plan.clear()
@@ -588,8 +556,6 @@ class Admin:
         def decide(view: View) -> Writes:
             if name is not None:
                 definition = _valid_definition(view, name)
-                if on:
-                    require(view, _OWN_MAINTENANCE)
                 return (
                     {}
                     if definition.maintenance == on
@@ -730,7 +696,9 @@ def _is_pinned_for_start(view: View, name: str) -> bool:
     placement = view.placement(name)
     pins = placement.eligibility.pins
     report = placement.sightings.fitness.get(placement.standing.owner)
-    return bool(pins) and report is not None and not any(warning.id in pins for warning in report.warnings)
+    if not pins or report is None:
+        return False
+    return not any(one.is_warning and one.id in pins for one in report.conditions)
 
 
 def _has_pin_for_start(view: View, nodeid: NodeId) -> bool:

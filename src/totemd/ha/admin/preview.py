@@ -2,11 +2,9 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
 
 from totemd.documents import InvalidDocument
 from totemd.errors import printable
-from totemd.files.reserved import AGENTS
 from totemd.ha.admin.judgement import has_run
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.settings import has_new_check, has_new_followed_check, keeps_running, payloads_beyond, same_parts
@@ -32,9 +30,6 @@ from totemd.ha.status import (
 from totemd.ha.storage.drbd.core import resources_of
 from totemd.ids import NodeId
 from totemd.record import record, replace
-from totemd.releases import Feature, Release
-
-_GUARDED_AGENTS: Final = Feature(f"keeping admin API tokens out of {AGENTS}, which runs as root", Release(0, 4))
 
 
 @record
@@ -131,7 +126,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
 def _untried(view: View, old: Definition | None, new: Definition, trials: Mapping[NodeId, Assessment]) -> Iterator[str]:
     if not has_new_check(old, new):
         return
-    text = "it is unknown whether the new check works: the node's release is too old to try it, or it took too long"
+    text = "it is unknown whether the new check works: it could not be tried in time"
     untried = [(view.label(nodeid), text) for nodeid, answer in trials.items() if not answer.has_tried_checks]
     yield from (f"on {line}" for line in by_text(untried))
 
@@ -267,9 +262,6 @@ def _refusals(view: View, nodes: Sequence[NodePreview], answers: Mapping[NodeId,
         harms += [(node.name, printable(text)) for text in answer.objections + (answer.hazards if node.allowed else ())]
     yield from (f"on {line}" for line in by_text(harms))
     allowed = [node for node in nodes if node.allowed]
-    has_agent = any(payload_of(unit.name) is Payload.FOREIGN for one in answers.values() for unit in one.units)
-    if has_agent and (refusal := view.version.refusal(_GUARDED_AGENTS)):
-        yield refusal
     disks = {one.name: ", ".join(answers.get(one.nodeid, Assessment()).shared_disks) for one in allowed}
     if len(set(disks.values()) - {""}) > 1:
         yield f"the nodes see different disks under one name ({printable('; '.join(by_text(disks.items())))})"

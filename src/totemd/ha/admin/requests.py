@@ -14,7 +14,6 @@ from totemd.naming import abbreviated
 from totemd.ownership.migration import Manner
 from totemd.ownership.states import State
 from totemd.record import replace
-from totemd.releases import Feature
 
 _STATES_NEEDING_REPAIR: Final = (State.BLOCKED, State.LOST, State.INVALID)
 """The error states in which a highly available service stays until an administrator repairs it."""
@@ -180,9 +179,3 @@ def failure(service: ServiceStatus, remark: str = "") -> Refused:
 def log_removals(view: View, name: str) -> Writes:
     """Return the writes that delete the failure logs of the service `name`."""
     return dict.fromkeys(path for path in view.snapshot.versions if path.startswith(f"{LOGS}/{name}."))
-
-
-def require(view: View, feature: Feature) -> None:
-    """Raise Refused if the cluster version is too low for `feature`, which a runner would then ignore or reject."""
-    if refusal := view.version.refusal(feature):
-        raise Refused("invalid", refusal)

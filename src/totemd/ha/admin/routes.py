@@ -1,7 +1,6 @@
 """Records the destinations that a drain announces, so that the runners keep to them."""
 
 from collections.abc import Mapping
-from typing import Final
 
 from totemd.ha.admin.access import Writes
 from totemd.ha.core.model.definitions import Definition, Route
@@ -9,18 +8,12 @@ from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.placing.layout import Destination
 from totemd.ha.status import View
 from totemd.ids import NodeId
-from totemd.releases import Feature, Release
-
-ROUTES: Final = Feature("the routes of a drain", Release(0, 6))
 
 
 def routes_after_drain(
     view: View, source: NodeId, destinations: Mapping[str, Destination], requests: Writes
 ) -> tuple[Route, ...]:
     """Return the routes to `destinations`, and the earlier ones that still apply. `requests` are written with them."""
-    # An older runner would plan otherwise, and two nodes could each wait for the other's claim.
-    if view.version.refusal(ROUTES):
-        return ()
     routes = {}
     for route in view.snapshot.policy.routes:
         if route.name in view.placements and view.placements[route.name].drain_target:

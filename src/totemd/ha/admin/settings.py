@@ -8,7 +8,7 @@ from itertools import product
 from totemd.client.errors import Refused
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.order import check_acyclic
-from totemd.ha.admin.requests import changeable, require
+from totemd.ha.admin.requests import changeable
 from totemd.ha.core.model.definitions import (
     FOLLOWS_COMMAND,
     Definition,
@@ -18,7 +18,6 @@ from totemd.ha.core.model.definitions import (
 )
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.signals import lookalikes
-from totemd.ha.core.placing.predecessors import KEPT_UNITS
 from totemd.ha.settings import (
     BLANK,
     DEFAULTS,
@@ -31,10 +30,7 @@ from totemd.ha.settings import (
     with_values,
 )
 from totemd.ha.status import View
-from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.naming import abbreviated
-from totemd.ownership.rules import AUTOMATIC, FOLLOWING, UNFENCED
-from totemd.releases import Feature, Release
 
 
 def applied(
@@ -56,10 +52,7 @@ def applied(
     if is_default and new.terms.watchdog_s:
         room_s = min(filter(None, (one.terms.watchdog_s for one in (new, *others)))) - 1.0
         new = with_values(new, {"stop_s": max(DEFAULTS["stop_s"], min(new.terms.stop_s, room_s))})
-    if old.terms.mode == UNFENCED:
-        # Only the nodes' answers can end this mode.
-        return new
-    return with_values(new, {"mode": FOLLOWING if new.follow else AUTOMATIC})
+    return new
 
 
 def same_parts(old: Definition, new: Definition) -> bool:
@@ -69,8 +62,6 @@ def same_parts(old: Definition, new: Definition) -> bool:
 
 def keeps_running(view: View, name: str, old: Definition, new: Definition) -> bool:
     """Return whether the owner of a running service takes the new resources without a restart (OWN-43)."""
-    if view.placement(name).sightings.runners_without(KEPT_UNITS):
-        return same_parts(old, new)
     managed = (unit.name for report in view.snapshot.reports_on(name) for unit in report.units)
     return needs_no_restart(old.resources, new.resources, managed)
 
@@ -129,6 +120,15 @@ def _check_stays_valid(future: View, name: str, new: Definition) -> None:
             raise Refused("invalid", f"{text}: first correct or remove {other}")
 
 
+def _check_releases(view: View, old: Definition | None, new: Definition) -> None:
+    """Raise Refused if a runner might ignore or reject a part of the definition (OWN-27)."""
+    if outdated := sorted(view.too_old.intersection(view.present.values())):
+        raise Refused("invalid", f"totemd-services on {view.label(*outdated)} is too old: upgrade it first")
+    for feature in new_features(old, new):
+        if refusal := view.version.refusal(feature):
+            raise Refused("invalid", refusal)
+
+
 def validate_change(view: View, name: str, new: Definition, future: View | None = None) -> None:
     """Raise Refused if the cluster's current state does not allow the service to get the definition `new`.
 
@@ -136,10 +136,7 @@ def validate_change(view: View, name: str, new: Definition, future: View | None 
     """
     future = future or view
     old = view.snapshot.definitions.get(name)
-    for feature in new_features(old, new):
-        require(view, feature)
-    if len({name, *future.snapshot.definitions}) > EARLIER_SERVICES_MAX:
-        require(view, Feature(f"more than {EARLIER_SERVICES_MAX} services", Release(0, 5)))
+    _check_releases(view, old, new)
     if old is None and (others := lookalikes(name, future.names)):
         raise Refused("invalid", f"the name {name} has the same checksum as service {others[0]}: choose another")
     for setting in SETTINGS:

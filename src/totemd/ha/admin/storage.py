@@ -1,25 +1,18 @@
 """What a disk or a guest means for a proposed definition: other defaults, and the need for fencing. No IO."""
 
-from collections.abc import Collection, Mapping
-from typing import Final
+from collections.abc import Mapping
 
-from totemd.client.errors import Refused
-from totemd.errors import printable
 from totemd.ha.admin.settings import needs_inquiry, same_parts
 from totemd.ha.core.model.definitions import Definition, Fencing
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
-from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK
+from totemd.ha.core.model.warning_kinds import MOUNT
 from totemd.ha.core.placing.risks import is_lifted_by_fencing, risks_on
 from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
 from totemd.ha.status import View
 from totemd.ids import NodeId
-from totemd.ownership.rules import AUTOMATIC, FOLLOWING, UNFENCED
 from totemd.record import replace
-from totemd.releases import Feature, Release
-
-UNFENCED_DISKS: Final = Feature("a disk without fencing", Release(0, 5))
 
 
 def _may_be_disk(unit: str) -> bool:
@@ -46,7 +39,7 @@ def is_stateful(view: View, name: str, new: Definition, answers: Mapping[NodeId,
 def keeping_times(settings: Settings, old: Definition, *, replaces: bool) -> Settings:
     """Fill in the omitted times that an earlier run of the same `service add` may have stored.
 
-    An earlier release had only the plain defaults, and a watchdog may have shortened the others.
+    Those lie between the plain defaults and the ones for a disk, which a watchdog shortens.
     """
     kept, stored = dict(settings), settings_of(old)
     for one in SETTINGS:
@@ -94,7 +87,7 @@ def with_disks_to_fence(view: View, name: str, new: Definition, answers: Mapping
     """
     old = view.snapshot.definitions.get(name)
     if not needs_inquiry(old, new):
-        return with_mode(view, new, view.fenceable)
+        return new
     disks = {unit.name for unit in _units(view, name, new, answers) if unit.disk}
     if old and not _is_fenced(view, old):
         old_answers = answers if same_parts(old, new) else {}
@@ -105,24 +98,4 @@ def with_disks_to_fence(view: View, name: str, new: Definition, answers: Mapping
     if old and new.resources.units and not is_examined:
         # The new units may pull in the former disks.
         disks.update(old.disks_to_fence)
-    return with_mode(view, replace(new, disks_to_fence=tuple(sorted(disks))), view.fenceable)
-
-
-def with_mode(view: View, definition: Definition, devices: Collection[NodeId]) -> Definition:
-    """Return `definition` in the mode UNFENCED exactly if it demands a power-off, or a disk lacks `devices`.
-
-    Raise Refused if a runner would then go on with the former definition, or leave the units unguarded.
-    """
-    is_unfenced = definition.needs_fence_device and not view.all_have_devices(definition, devices)
-    is_unfenced |= definition.fencing == Fencing.POWER
-    if is_unfenced == (definition.terms.mode == UNFENCED):
-        return definition
-    if is_unfenced and (refusal := view.version.refusal(UNFENCED_DISKS)):
-        raise Refused(
-            "invalid",
-            f"nothing was changed: {refusal}. Until then, {printable(', '.join(definition.disks_to_fence))} needs "
-            f"--watchdog SECONDS, a fence device on each allowed node, or --acknowledge {UNFENCED_DISK}",
-        )
-    usual_mode = FOLLOWING if definition.follow else AUTOMATIC
-    mode = UNFENCED if is_unfenced else usual_mode
-    return replace(definition, terms=replace(definition.terms, mode=mode))
+    return replace(new, disks_to_fence=tuple(sorted(disks)))

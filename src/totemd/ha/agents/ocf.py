@@ -1,7 +1,7 @@
 """The commands of ha-ocf@NAME.service, which runs the OCF resource agent that /agents/NAME.ocf describes.
 
 /run/ha-ocf/NAME exists from before the agent's start until its stop is verified. It holds all that the stop needs,
-because the definition may have changed by then, and the store may be down. Release 0.4.0 reads it too, so further
+because the definition may have changed by then, and the store may be down. Further
 facts have files of their own:
 
 .NAME.phase      see `Phase`
@@ -68,7 +68,7 @@ def _recorded(name: str) -> Resource | None:
 
 def _record(resource: Resource, phase: Phase) -> None:
     update(_note(resource.name, "phase"), phase)
-    # Release 0.4.0 must be able to stop the resource, and reads exactly four fields.
+    # The previous release must be able to stop the resource, and reads exactly four fields.
     if resource.is_secret:
         update(_note(resource.name, "secret"), "yes")
     update(RUN / resource.name, json.dumps([resource.name, resource.agent, resource.values, resource.times_s]))

@@ -27,7 +27,7 @@ from totemd.written import normalized
 
 ERROR_LENGTH_MAX: Final = 200
 SEPARATOR: Final = "---"
-"""The line between two devices of a node. Release 0.4.0 rejects it, and so never confirms from only one (OWN-29)."""
+"""The line between two devices of a node (OWN-29)."""
 
 _DIRECTORIES: Final = "/usr/local/sbin:/usr/sbin"
 _LAUNCHER: Final = (sys.executable, "-I", "-S", str(Path(__file__).with_name("deadline.py")))

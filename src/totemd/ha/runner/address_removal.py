@@ -1,8 +1,8 @@
 """Tells floating addresses from the host's own, and removes them. It works without the runner, and imports little.
 
 The marker file IP.address exists from before an address is added until it is gone. It contains the subnet's prefix
-length and the address's routing table (0 for none). Release 0.2.0 left it empty, and added the address with the
-subnet's prefix length.
+length and the address's routing table (0 for none). If it is empty or damaged, it covers the address with any
+prefix length.
 """
 
 import errno
@@ -114,7 +114,7 @@ def _delete(found: Assignment) -> None:
     if len(found.packed) == 16 or found.prefix == 32 or not _has_secondaries(found):
         netlink.change(deletion)
         return
-    # An address of release 0.2.0 has become its subnet's primary, and would take the other addresses with it.
+    # The address is its subnet's primary, and would take the other addresses with it.
     setting = Path(f"/proc/sys/net/ipv4/conf/{socket.if_indextoname(found.link)}/promote_secondaries")
     before = setting.read_bytes()
     setting.write_bytes(b"1")

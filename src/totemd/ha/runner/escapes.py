@@ -123,7 +123,8 @@ def _lines(commands: Iterable[str]) -> Iterator[str]:
         for path in map(Path, arguments[:1] if _SHELL.search(program) else [program]):
             with suppress(OSError):
                 if path.is_absolute() and path_is_file(path) and path.stat().st_size <= SCRIPT_BYTES_MAX:
-                    text = path.read_text(errors="replace").replace("\\\n", " ")
+                    # A shell passes bytes on as they are, and the program may be a binary.
+                    text = os.fsdecode(path.read_bytes()).replace("\\\n", " ")
                     if str(path) != program or re.match(r"#!.*sh\b", text):
                         yield from (line for line in text.splitlines() if not re.match(r"\s*(#|echo [^>]*$)", line))
 

@@ -11,14 +11,13 @@ from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from ipaddress import ip_interface
 from queue import SimpleQueue
 from typing import Final, NamedTuple
 
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.mounts import table, users
 from totemd.ha.mounts.stack import Stack
-from totemd.ha.runner import cgroups
+from totemd.ha.runner import cgroups, migrations
 from totemd.ha.runner.address_removal import remove_floating
 from totemd.ha.runner.kill_log import log_kill
 from totemd.host import netlink
@@ -74,11 +73,7 @@ def load(name: str) -> Footprint:
     """Return the recorded footprint of a service, which is empty if it is not active. Raises OSError."""
     with suppress(FileNotFoundError, ValueError, KeyError, TypeError):
         stored = json.loads(ServiceFiles(name).resources.read_bytes())
-        if "footprint" in stored:
-            return Footprint(**stored["footprint"])
-        # A runner of release 0.2.0 records only the definition.
-        ips = [str(ip_interface(text).ip) for text in stored["addresses"]]
-        return Footprint(name, stored["units"], ips, spared=stored["units"])
+        return Footprint(**migrations.footprint_in(stored, name))
     return Footprint(name)
 
 

@@ -97,7 +97,7 @@ _EVENTS: Final = {
     "unfenced": "could not free service {}",
 }
 _KINDS: Final = {"fenced": "stopped", "unfenced": "blocked", "damaged": "failed", "stayed": "started"}
-"""These use the kinds of history event that all releases know."""
+"""The history has no kinds of event of their own for these."""
 
 
 def _log(text: str) -> None:
@@ -383,9 +383,7 @@ class RunnerProcess:
             if giver and giver.placement.standing.owner:
                 known += giver.definition.resources.addresses
         try:
-            units = await review.assess(
-                self._inventory, name, definition, inquiry.beside, self._inquiries.cluster_version
-            )
+            units = await review.assess(self._inventory, name, definition, inquiry.beside)
         except OSError as error:
             units = Assessment(problem=f"cannot examine the units: {error}")
         addresses = await self._network.assess(resources.addresses, resources.interface, known)

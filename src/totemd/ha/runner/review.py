@@ -1,6 +1,6 @@
 """Judges whether a service's units suit failover, and what a proposed definition would do to this host."""
 
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -27,12 +27,9 @@ from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
-from totemd.releases import WITNESS_ID, ClusterVersion, Release
 
 PROBE_S: Final = 20.0
 TRIAL_S: Final = 5.0
-CONFIRMS_SINCE: Final = Release(0, 6)
-"""The first release whose owners confirm payloads (OWN-42)."""
 
 
 def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Condition]:
@@ -94,13 +91,7 @@ async def guest_clashes(name: str, definition: Definition, assessed: Assessment)
     return ()
 
 
-async def assess(
-    inventory: Inventory,
-    name: str,
-    definition: Definition,
-    beside: Collection[Neighbour],
-    cluster_version: Callable[[], Awaitable[ClusterVersion]],
-) -> Assessment:
+async def assess(inventory: Inventory, name: str, definition: Definition, beside: Collection[Neighbour]) -> Assessment:
     """Work out what managing a definition's units would do here, without changing anything. Raises OSError."""
     systemd, has_watchdog = inventory.systemd, bool(definition.terms.watchdog_s)
     scope, objections = await inventory.preview(name, definition.resources, beside)
@@ -150,12 +141,10 @@ async def assess(
     unsafe += ("unmanaged-service", "unmanaged-target") if is_hollow else ()
     wrappers = [unit.name for unit in members if unit.kind == "service"]
     faults = await in_thread(drivers.reviewable_faults, scope, active, abandon_on_cancel=True)
-    # Release 0.4.0 accepted these units. OWN-14 makes them safe without a refusal.
+    # OWN-14 makes these units safe without a refusal.
     tolerated = {f"{ESCAPES}:{unit_name}" for unit_name in handed_over.through_helpers}
     refusable = (caveat for caveat in warnings.values() if caveat.id not in tolerated)
     hazards = [caveat.text for caveat in refusable if caveat.kind in unsafe]
-    if handed_over.awaiting_guard:
-        hazards += _unconfirmable(handed_over.awaiting_guard, definition, await cluster_version())
     managed = map(handed_over.describe, scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
@@ -195,18 +184,6 @@ async def vital_units(inventory: Inventory, name: str, definition: Definition) -
     states = await inventory.systemd.refresh(_vital(dependents))
     active = [unit for unit in dependents if states.get(unit.name, "inactive") not in ("inactive", "failed")]
     return _vital((*members, *active))
-
-
-def _unconfirmable(units: Collection[str], definition: Definition, version: ClusterVersion) -> list[str]:
-    """Object to units that an earlier release could start. It confirms nothing, so this host would get no guard."""
-    older = {program.nodeid for program in version.older_than(CONFIRMS_SINCE)} - {WITNESS_ID}
-    if older.isdisjoint(definition.allow or older):
-        return []
-    return [
-        f"a boot could start a second copy of the container or guest of {unit} while a node before release "
-        f"{CONFIRMS_SINCE} runs it: finish the upgrade first, or --allow only nodes of one release"
-        for unit in units
-    ]
 
 
 def _is_bound(unit: str) -> bool:

@@ -77,7 +77,7 @@ async def with_trials(
                 health = await _look_up(url, health_command)
 
     is_withheld = command != definition.supervision.check_command
-    # The commands of release 0.5.0 read only the objections, and no mistakes.
+    # A command reads the mistakes only for a new check.
     if health.failure and not (health.mistake and inquiry.tries_command):
         objections.append(f"the running service would fail, because {health.failure}")
     return replace(

@@ -16,7 +16,7 @@ from totemd.ha.runner import review
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.inventory import QUERIES, Inventory
 from totemd.ha.settings import new_features
-from totemd.releases import PREVIOUS, ClusterVersion
+from totemd.releases import ClusterVersion
 
 PROBED_MAX: Final = 128
 """How many addresses are probed at once. A restore brings all services together."""
@@ -64,7 +64,7 @@ class Vetter:
         return if_any("address", next((answer.problem for _, answer in answers if answer.problem), ""), Effect.BARS)
 
     async def _version_refusal(self, definition: Definition) -> str:
-        features = [feature for feature in new_features(None, definition) if feature.since > PREVIOUS]
+        features = list(new_features(None, definition))
         if not features:
             return ""
         version = await self._cluster_version()

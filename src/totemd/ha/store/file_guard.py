@@ -6,7 +6,6 @@ The store runs these checks through its `Hooks`, so they cover totemctl, the HTT
   record, even a chmod, makes the owner stop its service (OWN-9), and can start it on two nodes.
 - An admin token is root in the shared files, but a check command runs as root on the hosts, so no token may set one.
 - A saved copy of a definition must not repeat the commands in it (`put_back`).
-- Old commands put their questions to the runners into files. Without an answer, they would add a service unchecked.
 """
 
 import json
@@ -21,7 +20,7 @@ from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import Writers, reserved_for
-from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES, LOGS, OWNERS, POLICY, ROOT
+from totemd.ha.core.model.paths import DEFINITIONS, LOGS, OWNERS, POLICY, ROOT
 from totemd.ha.store import put_back
 from totemd.ownership.rules import RESERVED, OwnerRecord
 from totemd.record import replace
@@ -38,9 +37,6 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_chec
     written: dict[Names, bytes] = {}
     for step in steps:
         places = [_names(state, target) for target in targets_of(step)]
-        if isinstance(step, Put) and places[0][:1] == split(INQUIRIES):
-            # With this code, those commands say that they cannot ask the nodes, and go on only with --force.
-            raise FileError("full", "this totemctl is too old for the cluster, so use the one of the present release")
         corrections: list[Put] = []
         if any(names[:1] == _ROOT for names in places):
             try:
@@ -118,7 +114,7 @@ def _for_client(
 
 
 def _is_service_operation(earlier: Sequence[Step]) -> bool:
-    """The service operations of all releases begin with a compare-and-swap of the policy."""
+    """Every service operation begins with a compare-and-swap of the policy."""
     return any(isinstance(step, Put) and step.target == POLICY and step.if_version is not None for step in earlier)
 
 

@@ -1,6 +1,6 @@
 """Keeps a saved copy of a definition from repeating the commands that are stored in it (OWN-37).
 
-A definition's file also holds the last move, restart, start or stop, and the runners of all releases obey whatever
+A definition's file also holds the last move, restart, start or stop, and the runners obey whatever
 they find there. So the store replaces those fields when anything but a service operation writes the file.
 It also sets the revision, by which the runners tell whether all nodes have looked for the units (OWN-12),
 and marks new units and addresses as unchecked (OWN-44).

@@ -6,7 +6,7 @@ The rule lists what may differ, so any other setting of a service, including a f
 from collections.abc import Sequence
 from typing import Final
 
-from totemd.documents import InvalidDocument, decode, encode, padded
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.steps import MakeDirectory, Put, Step
 from totemd.files.core.tree import Tree
 from totemd.ha.core.model.definitions import Definition, Policy
@@ -52,19 +52,13 @@ def _steers(tree: Tree, step: Put) -> bool:
         )
         is_bounded = max(len(wanted.drained), len(wanted.drained_live), len(wanted.drained_save)) <= REMOVED_NODES_MAX
         is_bounded = is_bounded and len(wanted.routes) <= SERVICES_MAX
-        return is_bounded and not policy.maintenance and _is_encoding(step.data, steered)
+        return is_bounded and not policy.maintenance and step.data == encode(steered)
     if found is None:
         return False
     old, new = decode(Definition, found.data), decode(Definition, step.data)
     restarts = new.restart != old.restart
     requested = old.requested(old, _recorded_request(tree, name), new.target, restarts=restarts, manner=new.manner)
-    return old.started and not old.maintenance and _is_encoding(step.data, requested)
-
-
-def _is_encoding(data: bytes, document: Definition | Policy) -> bool:
-    encoded = encode(document)
-    # The commands of release 0.5 pad it.
-    return data in (encoded, padded(encoded))
+    return old.started and not old.maintenance and step.data == encode(requested)
 
 
 def _recorded_request(tree: Tree, name: str) -> int:

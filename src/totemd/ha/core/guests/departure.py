@@ -15,7 +15,7 @@ from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ids import NodeId
-from totemd.ownership.migration import LIVE_MIGRATION, NO_MIGRATION, Ending, JobWait, Manner, Migration, Phase
+from totemd.ownership.migration import NO_MIGRATION, Ending, JobWait, Manner, Migration, Phase
 from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import FOREIGN, INACTIVE, State
 from totemd.record import replace
@@ -43,9 +43,6 @@ def has_guests(placement: Placement) -> bool:
 
 def why_not_live(placement: Placement, destination: Destination | None, label: Callable[[NodeId], str]) -> str:
     """Return what in the nodes' reports rules out a live move of a running guest, or ""."""
-    # Any node may be the next owner, so all must know what a receiver is.
-    if outdated := placement.sightings.runners_without(LIVE_MIGRATION):
-        return f"totemd-services on {label(outdated[0])} is older than release {LIVE_MIGRATION.since}"
     if destination is None:
         return _NO_NODE
     if destination.fits is False:

@@ -3,6 +3,7 @@
 from typing import Final
 
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.migrations import lacks_examination
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ids import NodeId
@@ -19,10 +20,8 @@ def was_examined(definition: Definition, found: OwnerRecord | None) -> bool:
     """Return whether the owner record shows that the wait for this definition is over."""
     if found is None:
         return False
-    # Owners of release 0.2.0 record neither. For later ones, 0 is the revision of a file that was written by hand.
-    is_unrecorded = not (found.examined or found.ran_on)
     runs = found.state == State.RUNNING and found.request == definition.request
-    return found.examined == definition.revision or (runs and is_unrecorded)
+    return found.examined == definition.revision or (runs and lacks_examination(found))
 
 
 class Examination:

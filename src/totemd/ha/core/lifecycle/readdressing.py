@@ -3,7 +3,6 @@
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import needs_no_restart
-from totemd.ha.core.placing.predecessors import KEPT_UNITS
 from totemd.ha.core.placing.suspension import setup_of
 from totemd.ownership.rules import Setup
 from totemd.ownership.states import State
@@ -13,10 +12,6 @@ from totemd.record import replace
 def is_readdressing(context: Context) -> bool:
     """Return whether the service goes on running although its addresses are outdated."""
     if not context.is_outdated or context.state not in (State.RUNNING, State.PAUSED):
-        return False
-    placement = context.placement
-    # For an older runner's sake, nodes report stray parts while a record is unexplained. Only a restart ends that.
-    if placement.has_heedless_runners or placement.sightings.runners_without(KEPT_UNITS):
         return False
     workload = context.workload
     return needs_no_restart(workload.resources, context.definition.resources, (unit.name for unit in workload.units))

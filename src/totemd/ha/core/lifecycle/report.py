@@ -55,11 +55,6 @@ def _dormant(context: Context) -> tuple[str, ...]:
     return tuple(payloads)
 
 
-def _restrains_older_runners(context: Context) -> bool:
-    """Return whether to report stray parts for the sake of runners that do not wait for a predecessor (OWN-41)."""
-    return not context.succession.is_over and context.placement.has_heedless_runners
-
-
 def may_give_up(context: Context) -> bool:
     """Return whether the service is absent here, or other nodes know that it may not be (OWN-33)."""
     sightings = context.placement.sightings
@@ -105,7 +100,7 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
     entry = Fitness(
         context.name,
         context.definition.revision,
-        stray=is_stray or _restrains_older_runners(context),
+        stray=is_stray,
         failures=len(context.incidents.failures),
         last_failure=context.incidents.last_cause,
         units=workload.units,

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.migrations import lacks_setup
 from totemd.ownership.rules import OwnerRecord
 
 
@@ -12,8 +13,7 @@ def has_run_with(checksum: int, record: OwnerRecord | None) -> bool:
         return False
     if record.ran_with.parts:
         return record.ran_with.parts == checksum
-    # Releases up to 0.4.0 did not record what ran.
-    return bool(record.ran_on or record.owner.instance)
+    return lacks_setup(record) or bool(record.owner.instance)
 
 
 def awaits_vetting(definition: Definition | None, record: OwnerRecord | None) -> bool:

@@ -23,7 +23,7 @@ from totemd.record import record, replace
 QEMU_UNIT: Final = re.compile(r"ha-qemu@(.+)\.service")
 
 FOLLOWS_COMMAND: Final = "check-command"
-"""As `Definition.follow`, this follows only the check command. The stores of all releases keep tokens from that."""
+"""As `Definition.follow`, this follows only the check command. The stores keep tokens from that."""
 STARTUP_S: Final = 120.0
 
 ASKS_ITSELF: Final = (
@@ -199,7 +199,7 @@ class Supervision:
     stop_limit_s: float = 120.0
     """The limit for a planned stop of a unit that has no stop timeout of its own."""
     fixed_startup: bool = False
-    """Tells a written `startup_s` from the default, if they are equal. Releases up to 0.4.0 did not."""
+    """Tells a written `startup_s` from the default, if they are equal."""
     stall_timeout_s: float = 60.0
     """How long the owner's DRBD disk may complete no request before the service fails over; 0 for no limit."""
 
@@ -280,7 +280,7 @@ class Definition:
     started_since: int = 0
     """A value of `request` since which no administrator has stopped the service; 0 if unknown."""
     disks_to_fence: tuple[str, ...] = ()
-    """The units whose disk prevents a takeover without fencing (OWN-28). Releases up to 0.4.0 listed none."""
+    """The units whose disk prevents a takeover without fencing (OWN-28)."""
     fencing: str = Fencing.AUTO.value
     """A value of `Fencing`."""
     memory_mib: int = 0

@@ -41,9 +41,8 @@ class Inquiry:
     name: str
     definition: Definition
     beside: tuple[Neighbour, ...] = ()
-    """Release 0.4.0 ignores these."""
     tries_command: bool = False
-    """Whether the nodes are to run the check command once. Release 0.5.0 never does."""
+    """Whether the nodes are to run the check command once."""
     is_from_root: bool = False
     """Whether no API token asks. The runner sets it."""
 
@@ -59,7 +58,6 @@ class LogInquiry:
     nodeid: NodeId
     unit: str
     lines: int = UNIT_LOG_LINES
-    """Release 0.5.0 ignores this."""
 
     def validate(self) -> None:
         """Raise InvalidDocument unless `unit` is the name of one unit. journalctl would also take a pattern."""
@@ -139,6 +137,6 @@ class Assessment:
     health_mistake: str = ""
     """The same for a new health check."""
     has_tried_checks: bool = False
-    """Whether no trial was left out or cut short. Release 0.5.0 tries only URLs, and never sets this."""
+    """Whether no trial was left out or cut short."""
     vital_units: tuple[str, ...] = ()
     """The units about which there is an objection because the host needs them."""

@@ -11,11 +11,10 @@ OWNERS: Final = reserved.OWNERS
 NODES: Final = reserved.NODES
 FENCE_DEVICES: Final = reserved.FENCE_DEVICES
 POLICY: Final = f"{ROOT}/policy"
-# Below NODES, which release 0.2.0 does not restore either.
 LOGS: Final = f"{NODES}/logs"
 AMENDMENTS: Final = f"{NODES}/changes"
 INQUIRIES: Final = reserved.INQUIRIES
-"""Where releases up to 0.4.0 put their questions to the runners. Stored data may still have some."""
+"""Nothing writes here any more, but stored trees and backups may still have questions to the runners."""
 GUESTS: Final = reserved.GUESTS
 """The definitions of containers and virtual machines."""
 

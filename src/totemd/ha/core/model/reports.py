@@ -29,7 +29,7 @@ class DeviceReport:
 
 @record
 class Caveat:
-    """A warning about a service on one node, in the form that all releases read."""
+    """A warning about a service on one node, without its effect."""
 
     id: str
     """As in `Condition`."""
@@ -103,10 +103,6 @@ class Exposure:
     """Those IP versions of the service's addresses for which the node has a default route."""
     qemu_version: tuple[int, ...] = ()
     """The major and minor version of the QEMU that would save the service's guest, or load it."""
-    needs_record: bool = False
-    """Whether the guest's definition no longer describes it, so that release 0.5.0 could not resume it."""
-    has_aliases: bool = False
-    """Whether release 0.5.0 could resume it only in the same version of QEMU."""
     reaches_gateway: bool = False
     """Whether a standby that cannot reach an address of the service gets an answer from a gateway of that network."""
     exceeded_startup_s: float = 0.0
@@ -124,47 +120,41 @@ class Exposure:
 
 @record
 class StoredObservation:
-    """An `Observation` as it is stored. For release 0.5.0, it has the gravest condition in four fields."""
+    """An `Observation` as it is stored, without its conditions."""
 
     activity: Activity = Activity.ABSENT
     evidence: str = ""
-    ability: Ability = Ability.ABLE
-    obstacle: str = ""
     has_lapsed: bool = False
-    is_forecast: bool = False
-    is_pending: bool = False
     max_age_s: int = 0
     was_present: bool = False
+    # These stand for the gravest condition in an entry that has none. Only `migrations` reads them.
+    ability: Ability = Ability.ABLE
+    obstacle: str = ""
+    is_forecast: bool = False
 
 
 @record
 class Fitness:
-    """A node's report on whether it can run a particular highly available service.
-
-    `problem`, `warning` and `warnings` repeat `conditions` for earlier releases. `entries` translates both ways.
-    """
+    """A node's report on whether it can run a particular highly available service."""
 
     name: str
     revision: int = 0
     problem: str = ""
-    """Why this node cannot run the service; empty if it can."""
-    warning: str = ""
+    """Repeats the gravest bar in `conditions`. Only `migrations` reads it."""
     stray: bool = False
     """Whether some of the service's units or addresses are active here, although this node must not be running it."""
     failures: int = 0
     last_failure: str = ""
     warnings: tuple[Caveat, ...] = ()
-    """All warnings, acknowledged or not. `warning` joins the unacknowledged ones for readers of release 0.2.0."""
+    """Repeats the warnings in `conditions`. Only `migrations` reads it."""
     units: tuple[ManagedUnit, ...] = ()
     exposure: Exposure = Exposure()
     check_fails: bool = False
-    """Whether `problem` is only that the followed check fails, which is normal on a standby."""
+    """Whether the only bar is that the followed check fails, which is normal on a standby."""
     power_fenced: bool = False
     """Whether the service relies on the node's fence device."""
-    observation: StoredObservation = StoredObservation(
-        Activity.UNKNOWN, UNEXAMINED.evidence, Ability.UNKNOWN, UNEXAMINED.obstacle
-    )
-    """`stray` follows from it. Release 0.4.0 writes none."""
+    observation: StoredObservation = StoredObservation(Activity.UNKNOWN, UNEXAMINED.evidence)
+    """`stray` follows from it."""
     unobserved: bool = False
     """Whether `stray` is set only because the node cannot rule out a copy (OWN-33)."""
     has_receiver: bool = False
@@ -188,9 +178,6 @@ class NodeReport:
     leaving: bool = False
     overlap: str = ""
     services: tuple[Fitness, ...] = ()
-    level: int = 0
-    heeds_fencing: bool = False
-    """Readers up to release 0.4 tell the writer's age by this and `level`, instead of `version`."""
     devices: tuple[DeviceReport, ...] = ()
     version: str = ""
     """The writer's version. Unlike the member record, the report outlasts the runner."""
@@ -201,7 +188,7 @@ class NodeReport:
 
     @property
     def release(self) -> Release:
-        """The writer's release; UNKNOWN before 0.5."""
+        """The writer's release; UNKNOWN if the report does not say."""
         return release_of(self.version)
 
     @property

@@ -84,7 +84,6 @@ def _bits(signal: Signal) -> int:
 def as_entry(instance: str, signals: Mapping[str, Signal], *, cannot_report: bool = False) -> bytes:
     """Return a runner's entry, with its signals by service."""
     items = (_ITEM.pack(_checksum(name), _bits(signal), signal.ended) for name, signal in signals.items())
-    # It comes first, so that in release 0.5 a service with that checksum overrides it.
     about_runner = _ITEM.pack(0, _CANNOT_REPORT, 0) if cannot_report else b""
     return b"".join([instance.encode(), b"\0", about_runner, *items])
 

@@ -4,12 +4,12 @@ from collections.abc import Iterable, Mapping
 from copy import copy
 from functools import cached_property
 from itertools import product
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.model.contradictions import contradictions, has_run_with, with_dependents
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, validate_name
-from totemd.ha.core.model.entries import with_conditions
+from totemd.ha.core.model.migrations import with_conditions
 from totemd.ha.core.model.paths import AMENDMENTS, DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, amendment_path
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import Amendment, DeviceReport, Fitness, NodeReport
@@ -18,12 +18,8 @@ from totemd.limits import SERVICES_MAX
 from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import replace
-from totemd.releases import Release
 
 Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
-
-_CHECKS_SINCE: Final = Release(0, 6)
-"""The first release whose runners judge a definition by the owner records."""
 
 
 class ParsedFile:
@@ -79,7 +75,7 @@ class Snapshot:
         self.owners: dict[str, OwnerRecord] = {}
         self.reports: dict[NodeId, NodeReport] = {}
         self.fitness: dict[NodeId, Mapping[str, Fitness]] = {}
-        """The entries of each report, by service name. Unlike in `reports`, those of release 0.5.0 have conditions."""
+        """The entries of each report, by service name. Unlike in `reports`, all have their conditions."""
         self.report_versions: dict[NodeId, int] = {}
         """The file version of each report, or of its last amendment."""
         self._sources: dict[NodeId, list[ParsedFile]] = {}
@@ -144,8 +140,9 @@ class Snapshot:
 
     def _admit(self, files: list[ParsedFile]) -> None:
         """Decide which definitions are valid. `files` has the older ones first (OWN-37)."""
-        # An older runner goes by the age alone. If the others disagreed, two nodes could get one address.
-        goes_by_age = any(report.release < _CHECKS_SINCE for report in self.reports.values())
+        # All runners must agree, or two nodes could get one address.
+        # Release 0.6 reads this; it goes with the next release.
+        goes_by_age = any(report.is_too_old for report in self.reports.values())
         definitions = {file.name: file.document for file in files if isinstance(file.document, Definition)}
         unproven = {file.name for file in files if not has_run_with(file.checksum, self.owners.get(file.name))}
         names = {path.removeprefix(f"{DEFINITIONS}/") for path in self.invalid} | definitions.keys()

@@ -11,7 +11,7 @@ from totemd.ha.core.model.paths import NODES
 from totemd.record import record
 
 STAMPS: Final = f"{NODES}/timers"
-"""Below NODES, which users cannot edit, and where earlier releases ignore it."""
+"""Below NODES, which users cannot edit."""
 AHEAD_MAX_US: Final = 3600 * 10**6
 """A stamp that is further in the future comes from a wrong clock. It would hide all missed jobs until then."""
 

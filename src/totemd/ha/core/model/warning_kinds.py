@@ -69,7 +69,7 @@ UNWATCHED: Final = "unwatched"
 """A source's result has expired."""
 # The kinds that concern a service as a whole, and so are no warnings.
 UNFIT: Final = "unfit"
-"""A part objects to a start, or a report of release 0.5.0 does not say what does."""
+"""A part objects to a start, or a report does not say what does."""
 LEAVING: Final = "leaving"
 NOT_EXAMINED: Final = "not-examined"
 KEPT_UNIT: Final = "kept-unit"
@@ -84,7 +84,7 @@ NO_CARRIER: Final = "no-carrier"
 
 
 def kind_of(warning: str) -> str:
-    """Return the kind in a warning's id. Only acknowledgements and the forms of release 0.5.0 have a bare id."""
+    """Return the kind in a warning's id. Only acknowledgements and each `Caveat` have a bare id."""
     return warning.partition(":")[0]
 
 

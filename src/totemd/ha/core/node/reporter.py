@@ -11,7 +11,7 @@ from totemd.ha.core.model.reports import Amendment, Caveat, DeviceReport, Fitnes
 from totemd.ha.core.model.signals import SIGNAL_AFTER_S
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.ports import Host
-from totemd.limits import EARLIER_SERVICES_MAX
+from totemd.limits import FEW_SERVICES_MAX
 from totemd.ownership.rules import RETRY_S, Contender
 from totemd.record import replace
 
@@ -32,13 +32,12 @@ RULED_OUT_MIN: Final = 2
 
 
 def _first_conditions(conditions: tuple[Condition, ...], count: int) -> tuple[Condition, ...]:
-    """Keep what makes the service leave, because its owner goes by the stored reports (OWN-40)."""
-    leaving = first(conditions, Effect.LEAVES)
-    if leaving is None:
-        return conditions[:count]
-    # A reader takes the gravest from the entry's other fields only if there are no conditions.
+    """Keep the gravest, and what makes the service leave, because its owner goes by the stored reports (OWN-40)."""
     kept = conditions[: max(count, 1)]
-    return kept if leaving in kept else (*kept, leaving)
+    leaving = first(conditions, Effect.LEAVES)
+    if leaving is None or leaving in kept:
+        return kept
+    return *kept, leaving
 
 
 def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
@@ -55,7 +54,6 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
         short = replace(
             fitness,
             problem=fitness.problem[:length],
-            warning=fitness.warning[:length],
             last_failure=fitness.last_failure[:length],
             warnings=tuple(Caveat(one.id, one.text[:length]) for one in fitness.warnings[:count]),
             conditions=tuple(
@@ -63,7 +61,7 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
                 for one in _first_conditions(fitness.conditions, count)
             ),
             units=units,
-            observation=replace(seen, evidence=seen.evidence[: length // 4], obstacle=seen.obstacle[: length // 4]),
+            observation=replace(seen, evidence=seen.evidence[: length // 4]),
             exposure=replace(
                 exposure,
                 listeners=exposure.listeners[:count],
@@ -140,10 +138,7 @@ class Reporter:
 
     def observe(self, snapshot: Snapshot, read_at: float) -> None:
         """Take note of the stored report."""
-        # The totemctl of release 0.4 reads no amendments, and may run in any cluster that it can show (OWN-35).
-        self._may_amend = len(snapshot.definitions) > EARLIER_SERVICES_MAX
-        if self._amendments and not self._may_amend:
-            self._is_due = True
+        self._may_amend = len(snapshot.definitions) > FEW_SERVICES_MAX
         found = snapshot.reports.get(self._me.nodeid)
         if self._read_at == -inf:
             self._take_over_dormant(snapshot)
@@ -185,8 +180,6 @@ class Reporter:
         return NodeReport(
             self._me.instance,
             *self._heading,
-            level=1,
-            heeds_fencing=True,
             devices=self._devices,
             version=__version__,
             memory_mib=self._memory_mib,
@@ -195,7 +188,7 @@ class Reporter:
 
     def _compose(self) -> tuple[NodeReport, bytes]:
         report = replace(self._bare_report(), services=tuple(self._entries.values()))
-        count = max(len(self._entries), EARLIER_SERVICES_MAX)
+        count = max(len(self._entries), FEW_SERVICES_MAX)
         entry_bytes = min(ENTRY_BYTES_MAX, (REPORT_BYTES_MAX - HEADING_BYTES) // count)
         if len(data := encode_tersely(report)) <= count * entry_bytes:
             return report, data
@@ -214,9 +207,7 @@ class Reporter:
         if stored is None or number is None or not (self._may_amend and stored.edition):
             return False
         has_room = number < AMENDMENTS_MIN + self._me.nodeid % AMENDMENTS_MIN
-        # A runner that has just been downgraded must not miss a copy.
-        concerns_copy = not self._strays.isdisjoint(names)
-        if not has_room or concerns_copy or replace(stored, services=()) != self._bare_report():
+        if not has_room or replace(stored, services=()) != self._bare_report():
             return False
         services = tuple(self._entries[name] for name in names if name in self._entries)
         removed = tuple(name for name in names if name not in self._entries)

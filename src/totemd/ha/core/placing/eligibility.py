@@ -23,7 +23,6 @@ from totemd.ha.core.placing.risks import accepts_second_copy
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
 from totemd.ids import NodeId
-from totemd.ownership.migration import GUEST_RECORDS
 from totemd.record import replace
 from totemd.releases import PREVIOUS
 
@@ -231,8 +230,7 @@ class Eligibility:
     def _doubt(self, nodeid: NodeId, source: NodeId) -> str:
         """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""
         fitness = self._sightings.fitness[nodeid]
-        guest = self._sightings.fitness.get(source, fitness).exposure
-        needed = guest.qemu_version
+        needed = self._sightings.fitness.get(source, fitness).exposure.qemu_version
         if not (fitness.conditions or needed):
             return ""
         if failed := [one for one in fitness.conditions if one.kind == UNSTARTABLE]:
@@ -242,9 +240,6 @@ class Eligibility:
             return "the node has not yet checked whether it could run the guest"
         if own < needed:
             return f"its QEMU {'.'.join(map(str, own))} is older than the guest's {'.'.join(map(str, needed))}"
-        needs_record = guest.needs_record or (guest.has_aliases and own != needed)
-        if needs_record and nodeid in self._sightings.runners_without(GUEST_RECORDS):
-            return "its release of totemd would build another machine from the definition than the one that runs"
         return ""
 
     # What speaks against a node without ruling it out

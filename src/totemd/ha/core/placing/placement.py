@@ -11,7 +11,7 @@ from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import LEAVING
 from totemd.ha.core.placing.eligibility import Eligibility
-from totemd.ha.core.placing.predecessors import find_predecessors, has_heedless_runners
+from totemd.ha.core.placing.predecessors import find_predecessors
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
 from totemd.ha.core.power.switching import with_switches
@@ -37,8 +37,6 @@ class Placement:
         self.eligibility = Eligibility(name, definition, policy.drained, self.sightings, self.standing)
         self.predecessors = find_predecessors(snapshot, name, definition, self.sightings, self.standing)
         """The records of the other services that may still have its units or addresses, unless they have expired."""
-        self.has_heedless_runners = bool(self.predecessors) and has_heedless_runners(snapshot)
-        """Whether some node would start the service despite them."""
         self.memory_mib = definition.memory_mib or self.sightings.guests_mib()
         self.contradiction = snapshot.contradictions.get(name, "")
         self.fenceable = snapshot.fence_devices.keys()

@@ -1,7 +1,6 @@
 """Finds the services that may still have a unit or address which the files now give to another one (OWN-41)."""
 
-from typing import Final
-
+from totemd.ha.core.model.contradictions import has_run_with
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import observation_in
 from totemd.ha.core.model.paths import OWNERS
@@ -9,9 +8,6 @@ from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
 from totemd.ownership.rules import OwnerRecord
-from totemd.releases import Feature, Release
-
-KEPT_UNITS: Final = Feature("reports on the units of an ending service", Release(0, 6))
 
 
 def find_predecessors(
@@ -31,18 +27,12 @@ def find_predecessors(
     return predecessors
 
 
-def has_heedless_runners(snapshot: Snapshot) -> bool:
-    """Return whether a runner is too old to wait for a predecessor. An absent one may return at any moment."""
-    return any(report.release < KEPT_UNITS.since for report in snapshot.reports.values())
-
-
 def _is_established(definition: Definition, standing: Standing) -> bool:
     """Return whether the service has run as it is now defined."""
     record = standing.record
     if record is None:
         return False
-    # Release 0.4.0 does not record what has run.
-    has_run = record.ran_on and record.ran_with.parts in (0, definition.resources.checksum)
+    has_run = record.ran_on and has_run_with(definition.resources.checksum, record)
     return bool(has_run) and (standing.runs or record.examined == definition.revision)
 
 
@@ -50,8 +40,6 @@ def _is_ruled_out(record: OwnerRecord, sightings: Sightings) -> bool:
     """Return whether the node of another service's record has looked for this service's parts, and found none."""
     nodeid = record.owner.nodeid
     entry = sightings.fitness.get(nodeid)
-    if entry is None or observation_in(entry, entry.conditions).suggests_copy:
+    if entry is None or sightings.reports[nodeid].is_too_old:
         return False
-    # An older runner overlooks the units that it has itself started for another service.
-    is_own_start = sightings.reports[nodeid].instance == record.owner.instance
-    return not (is_own_start and nodeid in sightings.runners_without(KEPT_UNITS))
+    return not observation_in(entry, entry.conditions).suggests_copy

@@ -40,7 +40,7 @@ def plight_of(
         report = reports[nodeid]
         if first(in_force(report.conditions, acknowledged), Effect.LEAVES):
             continue
-        # In all releases, a candidate's own interface has a carrier. Its silence about the rest proves nothing.
+        # A candidate's own interface has a carrier. Its silence about the rest proves nothing.
         is_proven = all(condition.id in report.exposure.ruled_out for condition in leaving)
         if lacks_carrier or (is_proven and nodeid not in last_resorts):
             refuges.add(nodeid)

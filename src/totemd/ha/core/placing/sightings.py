@@ -9,7 +9,6 @@ from totemd.ha.core.model.signals import Signal, Signals
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import OBJECTION, UNOBSERVED
 from totemd.ids import NodeId
-from totemd.releases import Feature
 
 
 class Sightings:
@@ -87,10 +86,6 @@ class Sightings:
     def is_leaving(self, nodeid: NodeId) -> bool:
         """Return whether the node's runner is giving up all its services."""
         return nodeid in self.reports and self.reports[nodeid].leaving
-
-    def runners_without(self, feature: Feature) -> list[NodeId]:
-        """Return the nodes whose connected runner is too old for `feature`."""
-        return sorted(nodeid for nodeid, report in self.reports.items() if report.release < feature.since)
 
     def unexamined(self, members: Iterable[NodeId]) -> list[NodeId]:
         """Return those of `members` that have not reported on the current definition."""

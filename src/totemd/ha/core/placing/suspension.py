@@ -11,6 +11,7 @@ blocked, and is suspended if its host is lost for another reason.
 from collections.abc import Callable, Mapping
 
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.migrations import lacks_setup
 from totemd.ha.core.ports import Workload
 from totemd.ids import NodeId
 from totemd.ownership.rules import Blame, OwnerRecord, Setup
@@ -27,9 +28,9 @@ def has_run(stored: OwnerRecord | None, setup: Setup) -> bool:
     """Return whether a start with this setup has succeeded on any node."""
     if stored is None or not stored.ran_on:
         return False
-    if stored.ran_with == Setup():
+    if lacks_setup(stored):
         return True
-    # An agent that the failed start has not reached shows an older version. One that 0.4.0 has started shows 0.
+    # An agent that the failed start has not reached shows an older version. An unknown one is 0.
     versions = zip(setup.versions, stored.ran_with.versions, strict=False)
     is_edited = any(0 < proven < started for started, proven in versions)
     return setup.parts == stored.ran_with.parts and not is_edited

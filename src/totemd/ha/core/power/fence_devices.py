@@ -47,7 +47,7 @@ class DeviceTests:
             version = snapshot.versions[f"{FENCE_DEVICES}/{nodeid}"]
             result = known.get((nodeid, version))
             if reason := why_no_switch(snapshot.fence_devices[nodeid].agent):
-                # Release 0.4.0 has accepted such agents.
+                # `fence set` refuses such an agent, but a stored device may have one.
                 result = DeviceReport(nodeid, version, tested=True, problem=reason, lies=True)
             elif result is None:
                 result = DeviceReport(nodeid, version)

@@ -64,7 +64,7 @@ class Observer:
         self.guests.follow(scope)
         self.drbd.follow(scope.members)
         if not self.guests.units:
-            self.exposed.update(qemu_version=(), unloadable_runs=(), needs_record=False, has_aliases=False)
+            self.exposed.update(qemu_version=(), unloadable_runs=())
         self.show()
 
     def show(self) -> None:

@@ -115,7 +115,7 @@ class Surveyor(HostSource):
         owner = stored.owner.nodeid if stored and stored.state == State.RUNNING else 0
         if not (service.stopped and owner in reports and owner in self.members and owner != self._nodeid):
             return Subject(resources, default_routes=routes)
-        kinds = (warning.kind for fitness in reports.values() for warning in fitness.warnings)
+        kinds = (one.kind for fitness in reports.values() for one in fitness.conditions if one.is_warning)
         return Subject(
             resources,
             owner=owner,

@@ -1,12 +1,10 @@
 """Finds faults in the definitions of guests before a start runs into them."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from totemd.client import TotemdClientError
 from totemd.client._files import files_at
-from totemd.errors import OperatorError
-from totemd.ha.core.model.templates import instance_of
 from totemd.ha.runner.guests import containers, definition
 from totemd.ha.runner.guests.memory import memory_mib
 from totemd.ha.runner.guests.qemu import blueprint, settings
@@ -37,15 +35,3 @@ def running_mib(kind: str, name: str) -> int:
     except TotemdClientError as error:
         raise definition.StoreUnavailable(str(error)) from None
     return memory_mib(kind, published.command) if published else 0
-
-
-def faults(units: Iterable[str]) -> Iterator[tuple[str, str]]:
-    """Yield the path and the fault of each unusable definition of these units' guests. Kept for users of 0.3.0."""
-    for instance in map(instance_of, units):
-        if instance and instance.kind in PARSERS:
-            try:
-                review(*instance)
-            except definition.StoreUnavailable:
-                return
-            except OperatorError as error:
-                yield definition.path_of(*instance), str(error)

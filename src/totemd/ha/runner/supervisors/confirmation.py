@@ -58,7 +58,7 @@ class Sighting:
     restarts: bool = False
     """Whether it has a restart policy or autostart."""
     is_inherited: bool = False
-    """Whether the unit has a claim to it from an earlier runner, such as one of release 0.5.0."""
+    """Whether the unit has a claim to it from an earlier runner."""
     is_guarded: bool = False
     """Whether it has any other claim, such as another service's."""
     restart_count: int = 0
@@ -114,7 +114,7 @@ def _judge_other(sighting: Sighting, evidence: Evidence) -> Verdict:
     if sighting.is_guarded:
         return Verdict.FOREIGN
     has_started_with_unit = _has_started_with(sighting, evidence.start, OTHER_DELAY_S)
-    # Release 0.5.0 has read more syntax, so its claim stands in for a proposal that is lacking.
+    # An earlier runner may have read more syntax, so its claim stands in for a proposal that is lacking.
     if sighting.is_inherited and evidence.is_up and (has_started_with_unit or not evidence.proposed):
         return Verdict.CONFIRMED
     if evidence.start and _last_request_s(sighting) < evidence.start.began_s - TICK_S:

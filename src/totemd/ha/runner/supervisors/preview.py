@@ -35,8 +35,6 @@ class Preview:
         """The units that hand over only in ExecStartPre= or ExecStartPost=."""
         self.escaping: set[str] = set()
         """The units that stand for the named payloads."""
-        self.awaiting_guard: list[str] = []
-        """The units whose payload a boot may start here until an owner has confirmed it."""
         self.active: list[str] = []
         self.stopped: list[str] = []
         """The running containers and guests that would be stopped if another node had the service."""
@@ -62,9 +60,6 @@ class Preview:
             self.warnings.append(unguarded(unit.name, cause))
         if case.proposal.why_returning or finding.suspected:
             self.returning.add(unit.name)
-        has_guard = bool(case.named or guards.read_claims().get(unit.name))
-        if case.proposal.may_return_beside(()) and not has_guard:
-            self.awaiting_guard.append(unit.name)
         running = [guest for guest in list_covered(finding.claims) if guest.is_active]
         if running:
             self.active.append(unit.name)

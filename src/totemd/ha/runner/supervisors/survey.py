@@ -192,7 +192,7 @@ class Finding:
         return covered(self._inherited, guest) or covered(self._of_others, guest)
 
     def _narrow_inherited(self, guests: Iterable[Guest]) -> None:
-        """Until the owner has confirmed something, keep those claims of release 0.5.0 that the proposal bears out."""
+        """Until the owner has confirmed something, keep those inherited claims that the proposal bears out."""
         proposal = self._case.proposal
         if self.confirmed:
             self._inherited = set()

@@ -194,7 +194,7 @@ class Record:
 
 
 RESTORED: Final = Record("an unknown host", alone=True, generations=())
-"""What the restore of a cluster records. It bars both disks, also for release 0.4 (DRBD-12)."""
+"""What the restore of a cluster records. It bars both disks (DRBD-12)."""
 
 
 def resources_of(units: Iterable[str]) -> list[str]:

@@ -22,7 +22,6 @@ class Ledger:
 
     def __init__(self, name: str, socket: str | None = None) -> None:
         self._path = f"{DIRECTORY}/{name}"
-        # Not a field of the record, which release 0.4 would drop at its next write.
         self._differences_path = f"{self._path}@differences"
         self._files = Files(connector(socket, "contender", ANSWER_S, RUNNER_ROLE), ANSWER_S)
         self.is_aging = False

@@ -51,9 +51,9 @@ class Tally:
 
 
 def ready_nodes(status: dict[str, Any]) -> list[str]:
-    """Return the nodes that `service status` shows as ready. Release 0.4.0 has no field for that."""
+    """Return the nodes that `service status` shows as ready."""
     standbys = [node for node in status.get("nodes", ()) if node["name"] != status["node"]]
-    return [node["name"] for node in standbys if node.get("ready", not node["problem"])]
+    return [node["name"] for node in standbys if node["ready"]]
 
 
 def advised_payloads(status: dict[str, Any], own: str) -> list[str]:

@@ -91,13 +91,7 @@ class Attendant(ServiceSource):
         await self.look()
         for guest in self._attended():
             await guest.foresee(service.name, self._service(), self._provided, has_siblings=len(self.units) > 1)
-        results = [guest.result for guest in self._attended()]
-        service.exposed.update(
-            qemu_version=self.qemu_version,
-            unloadable_runs=self._unloadable_runs(),
-            needs_record=any(result.needs_record for result in results),
-            has_aliases=any(result.has_aliases for result in results),
-        )
+        service.exposed.update(qemu_version=self.qemu_version, unloadable_runs=self._unloadable_runs())
         return self._conditions()
 
     def _has_receiver(self) -> bool:
@@ -271,7 +265,7 @@ class Attendant(ServiceSource):
 async def answer(attendant: Attendant | None, order: Order) -> Reply:
     """Carry out another node's order. A runner that has just started may have no attendant for the service yet."""
     try:
-        if order.step in (Step.CONFIRM, Step.FORWARD):
+        if order.step is Step.CONFIRM:
             return await reception.relay(order)
         if order.step is Step.EXPLAIN:
             return Reply(cause=await in_thread(complaints.read, order.guest, order.ident, abandon_on_cancel=True))

@@ -73,8 +73,6 @@ TRIALS: Final = trio.Semaphore(1)
 class _Result:
     conditions: tuple[Condition, ...] = ()
     qemu_version: tuple[int, ...] = ()
-    needs_record: bool = False
-    has_aliases: bool = False
 
 
 @record
@@ -189,8 +187,7 @@ class AttendedGuest:
             return Obstacles()
         mover, guest, found = self._own_obstacles(name, provided)
         if cause := mobility.why_it_stays(guest) or mobility.diversion(self.name, guest.note):
-            # Release 0.5.0 reads only the first two.
-            return Obstacles(cause, cause, why_it_stays=cause)
+            return Obstacles(why_it_stays=cause)
         with custody.hold(guest.images) as held:
             barriers = [mover.barrier(guest, held, target) for target in _other_members()]
         why_not_saved = found.why_not_saved or mobility.lack_of_room(guest)
@@ -365,9 +362,7 @@ class AttendedGuest:
         with files_at(None, "guest", _ANSWER_S) as files:
             # The dry run reports a refusal.
             blueprint.try_to_publish(files, self.name, guest)
-        if not version:
-            return _Result(conditions)
-        return _Result(conditions, version, blueprint.needs_record(self.name, guest), guest.settings.has_aliases)
+        return _Result(conditions, version)
 
     async def _watch_claims(self) -> None:
         """A file system that hangs must not hold up the other findings, a dry run, or taking a migration back."""

@@ -88,7 +88,7 @@ def with_present_timeouts(name: str, running: Settings) -> Settings:
 
 
 def of_definition(wanted: Settings, machine: str, qemu_version: tuple[int, ...]) -> Settings:
-    """Return the settings of a guest that comes from release 0.5.0 or older, which stores none."""
+    """Return the settings of a guest for which none are published."""
     return replace(wanted, hardware=Hardware(machine, qemu_version))
 
 

@@ -23,6 +23,7 @@ from totemd.ha.runner.guests.qemu.settings import KIND, Settings
 from totemd.ha.runner.guests.qemu.uses import Manner, Use
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import record, replace
+from totemd.written import decode_text
 
 PATH: Final = CLAIMS
 
@@ -79,7 +80,7 @@ def _parse(data: bytes) -> tuple[Claim, ...]:
     try:
         return decode(Claims, data).claims
     except InvalidDocument:
-        # The guests then count as those of release 0.5.0 do.
+        # The guests then hold what their definitions name.
         return ()
 
 
@@ -135,7 +136,7 @@ class Ledger:
         return found
 
     def obstacles(self, gains: Sequence[Use]) -> list[Clash]:
-        """Like `clashes`, but also ask the definitions of guests that only an earlier release has run."""
+        """Like `clashes`, but also ask the definitions of guests that have run, but have no claim."""
         found = self.clashes(gains)
         # The storage of those guests may hang.
         if self.are_familiar(gains):
@@ -222,10 +223,11 @@ class Ledger:
         return services
 
     def _definition(self, guest: str) -> Settings | None:
-        entry = runs.get(self._files, definition.path_of(KIND, guest))
+        path = definition.path_of(KIND, guest)
+        entry = runs.get(self._files, path)
         if entry is None:
             return None
         try:
-            return settings.parse(guest, (entry.data or b"").decode(errors="replace"))
+            return settings.parse(guest, decode_text(entry.data or b"", path))
         except OperatorError:
             return None

@@ -28,10 +28,8 @@ class Step(StrEnum):
     """Start the receiver that the note invites, and wait for a stream."""
     CONFIRM = "confirm"
     """Say that all memory has arrived."""
-    FORWARD = "forward"
-    """Release 0.5.0 asks for the memory with this. It is refused (MIG-13)."""
     EXPLAIN = "explain"
-    """Say why the receiver's QEMU has exited. Release 0.5.0 does not know this."""
+    """Say why the receiver's QEMU has exited."""
 
 
 class Verdict(StrEnum):
@@ -58,7 +56,7 @@ class Order:
     """For OPEN, the source's fencing token."""
     digest: str = ""
     identity: str = ""
-    """That of the guest's settings. Release 0.5.0 sends none, and goes by `digest`."""
+    """That of the guest's settings. If those are not published, `digest` decides."""
     qemu_version: tuple[int, ...] = ()
     layout: str = ""
     """An encoded `Layout`."""

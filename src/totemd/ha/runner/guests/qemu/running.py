@@ -62,7 +62,7 @@ def _completed(qemu: Qemu, directory: Path) -> Started:
 
 def _with_present_media(qemu: Qemu, started: Started) -> Settings:
     first = started.settings
-    # Release 0.3.0 has not recorded what the drives had at first.
+    # Nothing says what the drives had at first.
     if not started.devices:
         return first
     changes = media.read(qemu, first.command, started.drives, first.hardware.media)

@@ -4,7 +4,7 @@ Every start replaces that file by compare-and-set before the guest executes. So 
 successor, and only that one may continue from the run's saved state. A run is identified by the file's version too,
 which a restore from a backup does not bring back.
 
-/guests/NAME.note says what else the next start must know. Release 0.3.0 would not accept that in the first file.
+/guests/NAME.note says what else the next start must know.
 """
 
 import re

@@ -14,6 +14,7 @@ from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.runs import Run
 from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ha.runner.migrations import first_image
 from totemd.ownership.migration import Durations, Progress
 from totemd.record import record
 
@@ -23,7 +24,7 @@ DIRECTORIES: Final = Path("/run/ha-qemu")
 
 @record
 class Started:
-    """What the start leaves in the runtime directory. Release 0.3.0 writes only the first two fields."""
+    """What the start leaves in the runtime directory. The lists are empty if they were not recorded."""
 
     run: Run
     settings: Settings
@@ -34,7 +35,7 @@ class Started:
     def new_images(self, drives: Sequence[Drive]) -> tuple[str, ...]:
         """Return the images to which a live snapshot or a mirror has diverted the guest's writes since the start."""
         first = {one.device: one.images[0] for one in self.drives} or {
-            one.device: next(filter(self.settings.names, one.images), one.images[0]) for one in drives
+            one.device: first_image(one.images, self.settings.names) for one in drives
         }
         tops = ((one.device, one.images[0]) for one in drives if one.is_disk)
         return tuple(image for device, image in tops if first.get(device, image) != image)

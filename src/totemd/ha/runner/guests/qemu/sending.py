@@ -91,7 +91,7 @@ class Handover:
 
     def name(self, note: Note) -> None:
         """Make the receiver's memory the state of the note's run."""
-        # Release 0.4.0 finds no such file, and so does not boot the guest.
+        # A note with a state says that the guest has memory, which a boot would lose.
         place = f"in the memory of node {self._target}"
         named = replace(note, state=place, invited="", holder=Holder(self._target, self._order.ident))
         runs.swap_note(self._files, self._order.guest, named, self._version)

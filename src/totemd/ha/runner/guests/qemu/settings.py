@@ -75,7 +75,7 @@ class Settings:
         return not self.hardware.media and (qemu_version == self.hardware.qemu_version or not self.has_aliases)
 
     def digest_for(self, qemu_version: tuple[int, ...]) -> str:
-        """Return what release 0.5.0 compares with the definition's digest, so that it refuses what it cannot build."""
+        """Return what a node without these settings compares with the definition's digest, to see if that will do."""
         return self.digest if self.is_as_defined(qemu_version) else self.identity
 
     def names(self, text: str) -> bool:

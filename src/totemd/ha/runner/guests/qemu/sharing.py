@@ -65,9 +65,6 @@ def obstacle(guest: Running, held: Held, service: str, name: str, target: NodeId
     earlier = [_mark(order, drive, image, held.source) for drive, image in _images(order)]
     reply = ask(target, order, 3 * CONFIRM_S)
     later = [_mark(order, drive, image, held.source) for drive, image in _images(order)]
-    # Release 0.5.0 also fails for a device that the service has yet to activate there. Its trial finds missing files.
-    if reply.verdict is Verdict.FAILED and guest.started.settings.state_directory:
-        return ""
     if reply.verdict not in (Verdict.DONE, Verdict.IMPOSSIBLE):
         raise Unforeseen(f"the target cannot examine its images: {reply.cause}")
     if reply.verdict is not Verdict.DONE or len(reply.marks) != len(earlier):

@@ -157,7 +157,7 @@ class Starter(HostedGuest):
         return blueprint.with_present_timeouts(self._name, published), header
 
     def _find_defined_state(self, note: Note) -> tuple[Settings, Header]:
-        """Find a state whose settings are not published, as after a save by release 0.5.0."""
+        """Find a state whose settings are not published, as after an outage of the store."""
         wanted = self._read_definition()
         if header := self._read_header(wanted, note):
             machine = self._state(wanted, note.run).machine()

@@ -22,6 +22,7 @@ from totemd.ha.runner.guests.qemu.open_files import identify
 from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run
 from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ha.runner.migrations import disk_difference
 from totemd.host.clock import boot_time
 from totemd.host.paths import path_exists
 from totemd.host.portability import drop_cached_pages
@@ -64,7 +65,6 @@ class Header:
     size: int
     checksum: int
     drives: tuple[Drive, ...] = ()
-    """Release 0.3.0 records only `disks`."""
     paused: bool = False
     """Whether a person had paused the guest."""
     boot: str = ""
@@ -73,7 +73,7 @@ class Header:
     clocks: tuple[Reading, ...] = ()
     """The members' clocks at the save, if a disk has no stamp."""
     identity: str = ""
-    """That of the guest's settings. Release 0.5.0 records none, and goes by `digest`."""
+    """That of the guest's settings. Without it, or without those, `digest` decides."""
 
     def age_s(self, clocks: Sequence[Reading]) -> float:
         """Return the time since the save, given the members' clocks. Only the date spans a restart of them all."""
@@ -279,7 +279,8 @@ def check_process(header: Header, qemu: Qemu, source: Source, checked: Mapping[s
     if qemu.version() < header.qemu_version:
         raise Unusable(f"its state is from the newer QEMU {'.'.join(map(str, header.qemu_version))}")
     if header.drives:
-        if difference := next(differences(header.drives, marked(qemu.drives(), source)), ""):
-            raise Unusable(difference)
-    elif (saved := [disk.path for disk in header.disks]) != (opened := qemu.writable_disks()):
-        raise Unusable(f"it was saved with {', '.join(saved)}, but QEMU has opened {', '.join(opened)}")
+        difference = next(differences(header.drives, marked(qemu.drives(), source)), "")
+    else:
+        difference = disk_difference([disk.path for disk in header.disks], qemu.writable_disks())
+    if difference:
+        raise Unusable(difference)

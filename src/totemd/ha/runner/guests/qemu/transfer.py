@@ -209,12 +209,12 @@ def _add_key(qemu: Qemu, key: bytes, endpoint: str) -> dict[str, object]:
     # Only a server reads the file as late as the handshake.
     if endpoint == "client":
         path.unlink()
-    # Old releases demand a host name even without certificates.
+    # Old versions of QEMU demand a host name even without certificates.
     return {"tls-creds": _CREDENTIALS, "tls-hostname": "receiver"}
 
 
 def _forget_key(qemu: Qemu) -> None:
-    # After a downgrade, release 0.4.0 saves the guest with the settings that it finds.
+    # No parameter may go on naming the credentials.
     qemu.configure_migration()
     with suppress(QemuError):
         qemu.ask("object-del", {"id": _CREDENTIALS})
