@@ -63,18 +63,18 @@ def own(time, kind, node, text="", **details):
 
 STORIES = [
     [
-        own(-900, "service_started", 3, "node 3 started service web"),
+        own(-900, "service_started", 3, "node 3 started service web", service="web"),
         event(0, "membership", 3, left={"crashed": [3]}),
-        own(1, "service_started", 1, "node 1 started service web: node 3 is down"),
+        own(1, "service_started", 1, "node 1 started service web: node 3 is down", service="web"),
         event(400, "membership", 3, joined=[3]),
     ],
     [event(0, "membership", 4, left={"left": [4]}), own(100, "started", 4), event(101, "membership", 4, joined=[4])],
     [own(0, "disk_failed", 2), own(700, "disk_works", 2)],
     [
-        own(0, "service_failed", 1, "node 1 saw service db fail"),
-        own(2, "service_started", 2, "node 2 started service db"),
+        own(0, "service_failed", 1, "node 1 saw service db fail", service="db"),
+        own(2, "service_started", 2, "node 2 started service db", service="db"),
     ],
-    [own(0, "service_failed", 1, "node 1 saw service mail fail: exit 1")],
+    [own(0, "service_failed", 1, "node 1 saw service mail fail: exit 1", service="mail")],
     [own(0, "link_down", 1, link=1), own(300, "link_up", 1, link=1)],
     [own(0, "configuration", 1, version=7), own(1, "configuration", 2, version=7)],
     [own(0, "service_failed", 1, "any words", service="dns"), own(2, "service_started", 2, "others", service="dns")],
