@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kept_answers import Kept, changed_json
+from kept_answers import MEASURED, Kept, changed_json
 from managed import agreed, apply, change, edited, history_of, left, restart
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode, ticket
 from totemd_lab.released import PRESENT, Ended, Installed
@@ -27,7 +27,7 @@ COMMANDS = (
     "status",
     "nodes --all",
     "invite --ttl 60 --node-name pike --votes 0",
-    "expected 9",
+    "expected 99",
     "leave --nonsense",
 )
 """The `totemctl cluster` commands that the tests of a manually configured ring do not cover."""
@@ -118,5 +118,5 @@ def test_scripts_get_the_same_json_and_exit_statuses(
     found = answers(lab.node("hake"), previous_release if version == "released" else PRESENT)
     broken = []
     for words, before, now in zip(COMMANDS, said, found, strict=True):
-        broken += changed_json(f"cluster {words}", before, now, Kept(), free=True)
+        broken += changed_json(f"cluster {words}", before, now, Kept(optional=MEASURED), free=True)
     assert not broken, "\n".join(broken)
