@@ -20,22 +20,8 @@ from typing import NamedTuple
 
 from totemd_lab.places import SLOWNESS
 
-FIRST_RELEASE = "47938dfebbdd4cf5eff2210bbaf9a1d833879d1b"
-SECOND_RELEASE = "7ea02d03b6fd57cd515e70fd9e9323a81ccbcb1e"
-"""Adds the file store, history, metrics and the web UI."""
-THIRD_RELEASE = "e84ac978aed8817412d0be8fd06543770da8a35f"
-"""Version 0.2.0. Adds highly available services, the HTTP API and the witness."""
-FOURTH_RELEASE = "67e1f02f85c4f1713c01e680f2c1c5360f52fe7e"
-"""Version 0.3.0. Adds the sequencer, cluster backups, leased files, guests, the firewall and the web authority."""
-FIFTH_RELEASE = "b5e3532c05f76b84515bed4085b483a6f946373b"
-"""Version 0.4.0. Adds member records, questions, DRBD, resource agents, power fencing and on-call tokens."""
-SIXTH_RELEASE = "be7dbbeba4d8f75ddb3cbf471c8e47297c007a1a"
-"""Version 0.5.0. Adds the cluster version, secrets, live migration, services files and choices of a DRBD disk."""
-
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE)
-"""The commits that users run. Their clients, stored data and daemons must work with every later commit."""
 PREVIOUS_RELEASE = "f24ab4475ad31896012c1596acc2b88b8a6a985d"
-"""Version 0.6.0. The only one whose stores and runners work beside the present ones."""
+"""Version 0.6.0, the only release that the tests install. tests/promise/archives has the data of all releases."""
 
 ROOT = Path(__file__).parents[3]
 INSTALL_TIMEOUT_S = 150.0
