@@ -109,7 +109,7 @@ def _stat(fields: Mapping[str, Any]) -> Stat:
         mtime_ns,
         fields.get("ctime_ns") or mtime_ns,
         fields["to"] or "",
-        fields["secret"],
+        fields.get("secret", False),
     )
 
 
