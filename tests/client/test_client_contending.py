@@ -32,7 +32,7 @@ class Daemon:
     """Answers polls with `replies` and then with quorum, and refuses the entry b"large"."""
 
     def __init__(self, monkeypatch, *replies, version=f"{PREVIOUS}.0"):
-        self.welcome = Stub(features=["lease_poll"], version=version)
+        self.welcome = Stub(version=version)
         self.replies = iter(replies)
         self.entries = []
         self.marks = []
@@ -122,7 +122,6 @@ async def store(monkeypatch, nursery):
     """A store with the directory /a, and a follower that has read it once."""
     changes = Mock(next_event=trio.sleep_forever)
     store = Stub(files={}, seen=[], errors=[], put=AsyncMock(), make_directory=AsyncMock())
-    store.welcome = Stub(version="0.5.0")
     store.watch = lambda _: nullcontext(changes)
     store.status = AsyncMock(return_value={"writable": True})
     store.stat = AsyncMock(return_value=file("/a", kind="directory"))

@@ -262,7 +262,7 @@ def holding(kind, socket, lengths, work):
 @pytest.mark.slow
 @pytest.mark.realtime
 @pytest.mark.parametrize("kind", ["blocking", "asyncio", "trio"])
-@pytest.mark.parametrize("store", ["current", "restarted", "older"])
+@pytest.mark.parametrize("store", ["current", "restarted", "refusing"])
 def test_a_real_store_gets_few_requests_and_keeps_all_leases(lonely, monkeypatch, kind, store):
     asked, find_request = Counter(), server.find_request
     lengths = [4, 5] * 30
@@ -280,9 +280,9 @@ def test_a_real_store_gets_few_requests_and_keeps_all_leases(lonely, monkeypatch
         asked.clear()
         wait_for_renewals(leases, 2)
         assert 0 < asked["lock_extend"] < len(leases) / 2
-        assert (asked["lock_renew"] >= len(leases)) == (store == "older")
+        assert (asked["lock_renew"] >= len(leases)) == (store == "refusing")
 
     monkeypatch.setattr(server, "find_request", counting)
-    if store == "older":
+    if store == "refusing":
         monkeypatch.delitem(interface.REQUESTS, "lock_extend")
     holding(kind, lonely.socket, lengths, work)

@@ -1,4 +1,4 @@
-"""A lock belongs to an acquisition: reuse, queues, cancellation, restarts, leases and older stores."""
+"""A lock belongs to an acquisition: reuse, queues, cancellation, restarts and leases."""
 
 import asyncio
 import pickle
@@ -49,12 +49,6 @@ def as_alice(monkeypatch):
     monkeypatch.setattr(server, "caller_with", lambda uid, gid: Caller("alice", ("users",)))
 
 
-@pytest.fixture(params=["current", "older"])
-def any_store(request, monkeypatch):
-    if request.param == "older":
-        monkeypatch.setattr(server, "LOCK_FEATURES", ())
-
-
 def until(condition):
     deadline = time.monotonic() + 30
     while not condition():
@@ -71,7 +65,7 @@ def connect(lonely):
 
 
 @pytest.mark.slow
-def test_a_reused_lock_is_renewed_and_is_not_held_in_between(any_store, files):
+def test_a_reused_lock_is_renewed_and_is_not_held_in_between(files):
     lock, tokens = files.lock("web", lease_s=2), []
     for _ in range(2):
         with lock:
@@ -148,7 +142,7 @@ def test_the_store_answers_a_renewal_behind_waits_and_limits_the_waits(files, as
 
 
 @pytest.mark.parametrize("is_taken", [False, True])
-def test_cancellation_at_any_await_leaves_nothing_behind(any_store, files, is_taken):
+def test_cancellation_at_any_await_leaves_nothing_behind(files, is_taken):
     async def use(client):
         async with client.lock("web", lease_s=HOUR, wait_s=None):
             await asyncio.sleep(0)
@@ -185,7 +179,7 @@ def test_cancelling_the_whole_client_releases_its_lock(files, backend):
     assert files.locks() == ()
 
 
-def test_a_keyboard_interrupt_withdraws_the_wait(any_store, files):
+def test_a_keyboard_interrupt_withdraws_the_wait(files):
     def interrupt():
         until(lambda: waiting(files))
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)

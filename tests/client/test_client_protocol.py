@@ -233,7 +233,7 @@ def test_status_is_a_record() -> None:
     assert [member.name for member in status.members] == ["n1", "n2", "n3"]
     assert status.last_change is not None
     assert status.last_change.reason == "n3 joined"
-    assert status.last_change.cause is None, "an older daemon gives none"
+    assert status.last_change.cause is None
 
 
 def test_a_change_has_its_cause() -> None:

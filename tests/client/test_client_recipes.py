@@ -122,7 +122,6 @@ def test_an_update_asks_about_a_write_that_has_timed_out(connect, tmp_path, stat
         return SILENCE
 
     with FakeDaemon(tmp_path / "socket") as store:
-        store.features = ["consistent_reads"]
         store.on("files_get", FakeRefusal("not_found"))
         store.on("files_outcome", {"state": state, "code": "exists" if state == "refused" else "", "version": 2})
         store.handlers["files_change"] = time_out_once
