@@ -5,6 +5,7 @@ It hides the differences between Patroni's versions, and calls each method as th
 
 import json
 import sys
+from inspect import signature
 
 from patroni.dcs import Cluster, get_dcs
 from patroni.exceptions import DCSError
@@ -14,6 +15,8 @@ VERSION = "index" if IS_OLD else "version"
 
 dcs = get_dcs(json.loads(sys.argv[1]))
 seen = None
+
+NO_SITE = {"site": None} if "site" in signature(dcs.manual_failover).parameters else {}
 
 
 def described(cluster):
@@ -64,7 +67,7 @@ CALLS = {
     "initialize": dcs.initialize,
     "cancel": dcs.cancel_initialization,
     "configure": lambda value: dcs.set_config_value(json.dumps(value), **condition("config")),
-    "failover": lambda *names: dcs.manual_failover(*names, **condition("failover")),
+    "failover": lambda *names: dcs.manual_failover(*names, **NO_SITE, **condition("failover")),
     "sync": write_sync,
     "unsync": lambda: dcs.delete_sync_state(**condition("sync")),
     "history": lambda lines: dcs.set_history_value(json.dumps(lines)),

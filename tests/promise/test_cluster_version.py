@@ -1,11 +1,15 @@
-"""The cluster version follows real daemons, stores and a witness through an upgrade and a downgrade."""
+"""The cluster version follows real daemons, stores and a witness through an upgrade, and then closes the way back."""
+
+from contextlib import suppress
 
 import pytest
 
 from managed import cluster_with_files, start_stores
-from totemd.client import blocking
+from totemd.client import TotemdClientError, blocking
+from totemd.client.api_tokens import authenticate
 from totemd.releases import CURRENT, PREVIOUS
-from totemd_lab.loopback import Witness, wait_for_state
+from totemd.services.cluster_version import COMMITTED_FILE
+from totemd_lab.loopback import LoopbackCluster, Witness, wait_for_state
 from totemd_lab.released import PRESENT
 from totemd_lab.waiting import wait_for
 
@@ -16,6 +20,17 @@ def restart(program, installed):
     program.stop()
     program.python = installed.python
     program.start()
+
+
+def committed(node):
+    with blocking.connect(node.socket) as daemon:
+        return daemon.status().cluster_version.committed
+
+
+def role_of(secret, node):
+    with suppress(TotemdClientError), blocking.connect(node.socket) as daemon:
+        return daemon.call(authenticate(secret)).role
+    return None
 
 
 def wait_held_back(node, *expected):
@@ -30,7 +45,7 @@ def wait_held_back(node, *expected):
     wait_for(f"the version is held back by {expected}", lambda: held_back_by() == set(expected), 30)
 
 
-def test_the_version_rises_with_the_last_program_and_falls_with_a_downgrade(previous_release, tmp_path_factory):
+def test_the_version_rises_with_the_last_program_and_never_falls(previous_release, tmp_path_factory):
     directory = tmp_path_factory.mktemp("v")
     with (
         cluster_with_files(directory, previous_release, "hake", "ling") as cluster,
@@ -50,17 +65,37 @@ def test_the_version_rises_with_the_last_program_and_falls_with_a_downgrade(prev
         wait_for_state("ready", hake.socket, ling.socket)
         assert f"cluster version {PREVIOUS}, held back by the witness" in ling.run("status")
 
+        assert committed(hake) != str(CURRENT)
+        secrets = {role: hake.run("token", "create", role, "--role", role).split()[0] for role in ("oncall", "admin")}
+
         restart(witness, PRESENT)
         wait_held_back(hake)
         wait_held_back(ling)
         assert f"cluster version {CURRENT}\n" in ling.run("status")
+        wait_for("both nodes commit", lambda: committed(hake) == committed(ling) == str(CURRENT), 10)
+        wait_for("the tokens are migrated", lambda: any(ling.state.glob("token_table_*")), 10)
 
-        # The older daemon accepts the replies of the newer witness.
-        restart(ling, previous_release)
-        wait_held_back(hake, ("ling", "totemd", True))
-        wait_for(f"{ling.name} answers", ling.status, 30)
+        # The daemon of the previous release cannot be stopped from starting. It must not revive a token.
         wait_for_state("ready", hake.socket, ling.socket)
-
         ling.stop()
-        witness.stop()
-        wait_held_back(hake, ("ling", "totemd", False))
+        hake.run("token", "revoke", "admin")
+        ling.python = previous_release.python
+        ling.start()
+        wait_held_back(hake, ("ling", "totemd", True))
+        assert f"cluster version {CURRENT}, too new for totemd on ling" in hake.run("status")
+        wait_for("the members have sent their tokens", lambda: role_of(secrets["oncall"], ling) == "oncall", 30)
+        assert role_of(secrets["admin"], ling) is None
+        assert "damaged" not in ling.log.read_text()
+
+
+def test_a_daemon_does_not_start_on_the_state_of_a_later_release(tmp_path_factory):
+    with LoopbackCluster(tmp_path_factory.mktemp("l"), PRESENT.python) as cluster:
+        (hake,) = cluster.form("hake")
+        wait_for("a new cluster commits", lambda: committed(hake) == str(CURRENT), 10)
+        hake.stop()
+        (hake.state / COMMITTED_FILE).write_text("12.3\n")
+        before = {file: file.read_bytes() for file in hake.state.rglob("*") if file.is_file()}
+        hake.start()
+        assert hake.process.wait(30) != 0
+        assert "cluster has reached version 12.3" in hake.log.read_text()
+        assert before == {file: file.read_bytes() for file in hake.state.rglob("*") if file.is_file()}
