@@ -27,6 +27,10 @@ def committed(node):
         return daemon.status().cluster_version.committed
 
 
+def create_token(role, node):
+    return node.ctl("token", "create", role, "--role", role).stdout.split()[0]
+
+
 def role_of(secret, node):
     with suppress(TotemdClientError), blocking.connect(node.socket) as daemon:
         return daemon.call(authenticate(secret)).role
@@ -66,7 +70,7 @@ def test_the_version_rises_with_the_last_program_and_never_falls(previous_releas
         assert f"cluster version {PREVIOUS}, held back by the witness" in ling.run("status")
 
         assert committed(hake) != str(CURRENT)
-        secrets = {role: hake.run("token", "create", role, "--role", role).split()[0] for role in ("oncall", "admin")}
+        secrets = {role: create_token(role, hake) for role in ("oncall", "admin")}
 
         restart(witness, PRESENT)
         wait_held_back(hake)
@@ -78,7 +82,7 @@ def test_the_version_rises_with_the_last_program_and_never_falls(previous_releas
         # The daemon of the previous release cannot be stopped from starting. It must not revive a token.
         wait_for_state("ready", hake.socket, ling.socket)
         ling.stop()
-        hake.run("token", "revoke", "admin")
+        hake.ctl("token", "revoke", "admin")
         ling.python = previous_release.python
         ling.start()
         wait_held_back(hake, ("ling", "totemd", True))
@@ -96,6 +100,6 @@ def test_a_daemon_does_not_start_on_the_state_of_a_later_release(tmp_path_factor
         (hake.state / COMMITTED_FILE).write_text("12.3\n")
         before = {file: file.read_bytes() for file in hake.state.rglob("*") if file.is_file()}
         hake.start()
-        assert hake.process.wait(30) != 0
+        assert hake.wait_end(30) not in (None, 0)
         assert "cluster has reached version 12.3" in hake.log.read_text()
         assert before == {file: file.read_bytes() for file in hake.state.rglob("*") if file.is_file()}
