@@ -42,8 +42,9 @@ class Step:
         return bool(self.pattern.search(output))
 
     def abridges(self, output: str) -> bool:
-        """Return whether each documented line is part of a line of `output`."""
-        return all(line in output for line in self.shown)
+        """Return whether each documented line is part of a line of `output`. `...` matches anything."""
+        patterns = [".*".join(map(re.escape, line.split("..."))) for line in self.shown]
+        return all(re.search(pattern, output) for pattern in patterns)
 
 
 def blocks(page: Path, heading: str = "") -> list[list[Step]]:
