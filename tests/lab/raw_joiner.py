@@ -5,7 +5,7 @@ import ssl
 
 from totemd.managed.identity import Identity
 from totemd.managed.join.authentication import Prover
-from totemd.managed.join.messages import Hello, Message, Proof, Prove, decode, encode
+from totemd.managed.join.messages import NEWEST, Hello, Message, Proof, Prove, decode, encode
 from totemd.managed.join.ticket import Ticket
 
 
@@ -37,7 +37,7 @@ class RawJoiner:
         With `public_key`, claim that key instead of `who`'s and send an invalid proof.
         """
         key = public_key or who.public_key
-        answer = self.say(Hello(1, ticket.secret, ticket.cluster, name, who.uuid, key, address, 1, None, 2))
+        answer = self.say(Hello(1, ticket.secret, ticket.cluster, name, who.uuid, key, address, 1, None, NEWEST))
         if not isinstance(answer, Prove):
             return answer
         return self.say(Proof(bytes(32)) if public_key else Prover(who, ticket.fingerprint).answer(answer))
