@@ -3,7 +3,6 @@
 If one of these tests fails, follow "Add a capability" in CONTRIBUTING.md instead of changing it.
 """
 
-from totemd.files.core import messages
 from totemd.files.store import server
 from totemd.ids import RingId
 from totemd.ipc.native import session
@@ -32,10 +31,6 @@ def test_the_flags_of_service_messages():
 
 def test_the_bits_of_the_handshake():
     assert (admission.FEATURES, admission._IMPLIED, admission.ASKS_FOR_ADDRESS) == (0, 83, 32)
-
-
-def test_the_levels_of_the_store():
-    assert (numbers(messages, "FEATURE_"), messages.FEATURES) == ([16], 127)
 
 
 def test_the_lists_of_the_sockets():

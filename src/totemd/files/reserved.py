@@ -66,7 +66,6 @@ RESERVED: Final = (
     Subtree(NODES, Writers.RUNNERS, "totemctl service"),
     Subtree(FENCE_DEVICES, Writers.LOCAL, "totemctl fence"),
     Subtree(FENCE_SECRETS, Writers.LOCAL, "totemctl fence"),
-    Subtree(INQUIRIES, Writers.REVIEWED, "totemctl service"),
     Subtree(GUESTS, Writers.LOCAL, "totemctl files"),
     Subtree(AGENTS, Writers.LOCAL, "totemctl files"),
     Subtree(ERASURES, Writers.LOCAL, "totemctl files erase"),

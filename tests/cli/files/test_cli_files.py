@@ -120,7 +120,7 @@ def test_put_and_get_round_trip(told, tmp_path, capsys):
 
 
 def test_forget_lost_replicas_needs_yes(tmp_path, monkeypatch, capsys):
-    copies = [{"nodeid": 1, "name": "n1", "here": True}, {"nodeid": 2, "name": "n2", "here": False}]
+    copies = [{"nodeid": n, "name": f"n{n}", "here": n == 1, "damaged": False} for n in (1, 2)]
     asked = []
     with FakeDaemon(tmp_path / "files.sock") as store:
         monkeypatch.setenv(SOCKET_VARIABLE, str(store.path))

@@ -218,7 +218,7 @@ def test_the_rooms_hold_the_most_services_on_the_most_nodes():
         assert need.bytes <= ROOM[path].bytes, path
         assert need.entries <= ROOM[path].entries, path
     # Nothing is written to the directory of inquiries any more.
-    assert {row.path for row in RESERVED} - ROOM.keys() == {paths.INQUIRIES}
+    assert {row.path for row in RESERVED} <= ROOM.keys()
 
 
 def test_a_change_that_arrives_during_a_state_transfer_has_the_same_rules():

@@ -16,12 +16,12 @@ from totemd.files.core.rights import Caller, check_path, targets_of
 from totemd.files.core.secrecy import is_secret
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, Rename, SetRights, Step
 from totemd.files.core.tree import TreeQueries
-from totemd.files.reserved import AGENTS, FIREWALL, INQUIRIES, SERVICES, WEB
+from totemd.files.reserved import AGENTS, FIREWALL, SERVICES, WEB
 from totemd.files.store.secrets.copies import Copies
 from totemd.files.store.secrets.preview import Preview
 from totemd.record import replace
 
-_READ_BY_THE_WEB_SERVICE: Final = tuple(f"{top}/" for top in (SERVICES, INQUIRIES, FIREWALL, WEB))
+_READ_BY_THE_WEB_SERVICE: Final = tuple(f"{top}/" for top in (SERVICES, FIREWALL, WEB))
 
 Wishes = Mapping[int, bool]
 """The argument `secret` of the steps that have one, by their index."""
