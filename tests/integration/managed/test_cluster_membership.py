@@ -142,8 +142,9 @@ def test_remove_by_force_and_without_quorum(lab: LoopbackCluster) -> None:
     ling.kill()
     wait_for(hake.log_tail(), lambda: not hake.status()["quorate"], 15)
     before = hake.config.read_bytes()
-    for words in (["remove", "ling"], ["leave"], ["invite"]):
-        assert "no quorum" in hake.run(*words, status=2)
+    assert "no quorum" in hake.run_node("remove", "ling", status=2)
+    for command in ("leave", "invite"):
+        assert "no quorum" in hake.run(command, status=2)
     assert hake.config.read_bytes() == before
     ling.start()
     settled([hake, ling])
