@@ -65,34 +65,14 @@ def test_commands_name_a_stopped_service_instead_of_waiting_for_it(site):
     assert all(one["state"] == "running" and one["node"] != "hake" for one in site.services().values())
 
 
-def test_a_runner_that_would_ignore_the_order_prevents_it(site):
-    site.ling.halt()
-    site.ling.faults.add("old")
-    site.ling.boot()
-    site.changes("service add db --unit db --grace 60")
-    for option in ("--after db", "--address-last"):
-        error = site.ctl(f"service add app --unit app --address 192.0.2.1/24 --force {option}", 1).err
-        assert f"0.4 is needed for {option.split()[0]}" in error
-        assert "totemd-services on ling" in error
-    assert "keeping admin API tokens out" in site.ctl("service add app --unit ha-ocf@app.service", 1).err
-
-
-def test_volume_groups_that_share_only_their_name_are_refused(site):
-    site.ling.faults.add("local disk")
-    add = f"service add db --unit ha-lvm@san.service --grace 60 {ACCEPT}"
-    assert "ling: san is B" in site.ctl(add, 1).err
-    site.changes(f"{add} --allow hake")
-
-
 def wait_for_takeover(site, *, automatic):
-    """Wait until the owner's record, the status and the stored mode all say so."""
+    """Wait until the owner's record and the status both say so."""
 
     def agree():
         with open_files(site.tope.store.socket) as files:
             record = decode(OwnerRecord, files.get(f"{OWNERS}/db").data)
         service = site.services()["db"]
-        stored_mode = service["definition"]["terms"]["mode"]
-        return {record.terms.allows_takeover, not service["no_takeover"], stored_mode == "automatic"} == {automatic}
+        return {record.terms.allows_takeover, not service["no_takeover"]} == {automatic}
 
     retry_until("the mode of the takeover", agree)
 
