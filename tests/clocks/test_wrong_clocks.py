@@ -859,7 +859,9 @@ async def test_a_web_session_lasts_its_time_on_every_node(autojump_clock, tmp_pa
         return sessions
 
     async def refuse(*_):
-        raise Refused(UNAUTHENTICATED, "the API token is expired: create one")
+        refusal = Refused(UNAUTHENTICATED, "the API token is expired: create one")
+        refusal.detail = "expired"
+        raise refusal
 
     files = SessionFiles()
     error_s = 0

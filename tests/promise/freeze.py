@@ -144,7 +144,7 @@ class Freezer:
         self.manifest["guests"] = dict.fromkeys(names)
 
     def stop_runners(self):
-        self.ask("cluster drain ling", "service maintenance on")
+        self.ask("node drain ling", "service maintenance on")
         self.site.close()
         wait_for("the runners are gone", lambda: self.site.connected() == 0, 20)
 

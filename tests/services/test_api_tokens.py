@@ -208,9 +208,7 @@ def test_only_an_expired_token_keeps_its_web_session_whatever_the_words(world):
     world.ring.now = 60
     for secret, ends in (("guess", True), ("viewer", True), ("admin", False)):
         error = world.client().reply("authenticate", secret=secret)["error"]
-        of_release = {"code": error["code"], "message": error["message"]}
-        for sent in ({**error, "message": "other words"}, of_release):
-            assert ends_session(protocol._error(sent)) == ends
+        assert ends_session(protocol._error({**error, "message": "other words"})) == ends
 
 
 @pytest.mark.parametrize("kinds", [("token_write",), SERVICE_KINDS])

@@ -1,4 +1,4 @@
-"""The cluster version for totemd's own commands, which may run beside a daemon that has yet to be restarted."""
+"""The cluster version for totemd's own commands."""
 
 from typing import TYPE_CHECKING
 
@@ -10,14 +10,10 @@ if TYPE_CHECKING:
 
 
 def version_in(status: Status) -> ClusterVersion:
-    """Return the cluster version in `status`. For a daemon that reports none, judge by the members' daemons."""
+    """Return the cluster version in `status`. A daemon that reports none stands for its whole cluster."""
     if status.cluster_version is not None:
         return status.cluster_version
-    programs = [ProgramVersion(status.nodeid, status.name, Part.DAEMON, status.version, is_present=True)]
-    for member in status.members:
-        if member.version and not member.local:
-            programs.append(ProgramVersion(member.nodeid, member.name, Part.DAEMON, member.version, is_present=True))
-    return ClusterVersion.of(programs)
+    return ClusterVersion.of([ProgramVersion(status.nodeid, status.name, Part.DAEMON, status.version, is_present=True)])
 
 
 def cluster_version(daemon: "BlockingClient") -> ClusterVersion:
