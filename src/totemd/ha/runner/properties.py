@@ -50,9 +50,8 @@ def body_start(message: bytes) -> int:
 def decode_body(message: bytes, signature: str) -> tuple[Any, ...]:
     """Return the arguments."""
     # The body is laid out like a struct.
-    arguments: tuple[Any, ...]
     arguments, _ = _decode_value(message, body_start(message), f"({signature})")
-    return arguments
+    return tuple(arguments)
 
 
 def changed_properties(message: bytes, interface: bytes) -> dict[str, Any]:
