@@ -222,7 +222,7 @@ class FakeHost:
             lambda _: None,
             partial(attendant.answer, None),
         )
-        poll = partial(poll_lease, entry=None if "old" in self.faults else runner.entry)
+        poll = partial(poll_lease, entry=runner.entry)
         poll = partial(poll, marks=lambda: runner.shutdown.marks.value)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(names.run)

@@ -5,6 +5,7 @@ import pytest
 from totemd.admin.errors import CommandError
 from totemd.admin.nodes import power
 from totemd.admin.session import Session
+from totemd.releases import ClusterVersion, Part, ProgramVersion
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.long, pytest.mark.slow]
@@ -32,8 +33,9 @@ def test_a_refusal_stops_nothing(site, monkeypatch):
     monkeypatch.setattr(power, "ANSWER_S", 1.0)
     site.ling.halt()
     assert "not running on ling" in site.ctl(SHUTDOWN, 1).err
-    site.ling.faults.add("old")
     site.ling.boot()
+    old = ProgramVersion(site.ling.node.nodeid, "ling", Part.RUNNER, "0.5.0", is_present=True)
+    monkeypatch.setattr("totemd.ha.forecast.cluster.version_in", lambda ring: ClusterVersion.of([old]))
     assert "too old" in site.ctl(SHUTDOWN, 1).err
     assert site.hake.workloads["web"].stops == 0
 
