@@ -119,6 +119,23 @@ def test_the_attribute_gets_a_column_and_nothing_else_changes(path):
     assert seen_in(path) == before
 
 
+def test_a_mark_that_only_the_undo_log_has_withholds_the_versions_before_it(tmp_path):
+    path = tmp_path / "files.sqlite"
+    with closing(Database(path)) as database:
+        database.load(COPY)
+        state = begin(database)
+        before = write(database, state, Put("/key", b"1"))
+        write(database, state, Put("/key", b"2"))
+        # A change of rights leaves no older version.
+        for group in ("root:secret", "root"):
+            write(database, state, SetRights("/key", group=group))
+        after = write(database, state, Put("/key", b"3"))
+        write(database, state, Put("/key", b"4"))
+        assert database.withheld_among([before, after]) == {before}
+        database.migrate()
+        assert database.withheld_among([before, after]) == {before}
+
+
 def test_any_older_database_ends_with_the_whole_schema(path, tmp_path):
     query(path, *(f"DROP TABLE {name}" for name in TABLES if name not in FIRST_TABLES))
     query(path, "DELETE FROM facts WHERE name IN ('overlay', 'history_version')")
