@@ -235,6 +235,21 @@ def test_a_version_that_holds_only_for_a_moment_is_not_committed():
     assert world.committed() == ["0.6"] * 3
 
 
+def test_a_look_in_an_earlier_ring_does_not_count_for_the_commit():
+    """[VER-6]"""
+    world = cluster_of("0.7.0", "0.7.0", "0.6.0")
+    world.install(3, "0.7.0")
+    life = world.lives[1]
+    versions = life.node._cluster_versions
+    assert world.run(30, lambda: versions.report().version == "0.7")
+    for _ in range(8):
+        life.call(lambda: versions.ring_formed(versions._ring_seq + 4))
+        world.run(0.4 * COMMIT_AFTER_S)
+    assert world.committed()[0] == "0.6"
+    world.run(2 * COMMIT_AFTER_S)
+    assert world.committed()[0] == "0.7"
+
+
 def test_a_version_counts_as_committed_only_once_it_is_on_disk():
     world = cluster_of("0.7.0", "0.6.0")
     life = world.lives[1]
