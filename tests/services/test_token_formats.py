@@ -11,9 +11,17 @@ from test_api_tokens import NODES, TokenTables, digest
 
 from totemd.errors import BadPacket, ServiceError
 from totemd.limits import API_ROLES
+from totemd.record import replace
 from totemd.services import derived_credentials as facts
 from totemd.services.token_migrations import decode_any_table, encode_format_1, shortened
-from totemd.services.token_table import SIGNATURE, StoredToken, TokenTable, encode_table, table_in_state_file
+from totemd.services.token_table import (
+    SIGNATURE,
+    StoredToken,
+    TokenTable,
+    encode_table,
+    state_file_content,
+    table_in_state_file,
+)
 from totemd.wire.service import SERVICE_HEADER_SIZE
 from worlds.histories import Releases
 
@@ -144,6 +152,38 @@ def test_the_old_file_stays_until_the_new_one_is_written():
     cluster.settle()
     cluster.start(1)
     assert_whole(cluster)
+
+
+def test_a_revocation_in_the_new_file_outlasts_a_crash_before_the_old_one_is_emptied():
+    cluster = upgrading()
+    cluster.releases.committed = True
+    cluster.nodes[1].revoke("admin", lambda _: None)
+    cluster.disks[1].write()
+    assert stored(cluster, "api_tokens_1")
+    cluster.start(1)
+    assert cluster.valid(1) == set(API_ROLES) - {"admin"}
+
+
+def test_what_release_0_6_has_stored_after_the_commit_is_kept():
+    """Its daemon starts on a migrated node, gets the tokens from the other members, and writes the old file."""
+    cluster = upgrading()
+    known = decode_any_table(stored(cluster, "api_tokens_1"))
+    cluster.releases.committed = True
+    cluster.nodes[1].migrate()
+    cluster.settle()
+
+    tokens = [replace(token, revoked=True) if token.name == "admin" else token for token in known.tokens]
+    tokens.append(StoredToken(digest("late"), "late", "viewer", 5, 0))
+    table = TokenTable(tuple(tokens), (facts.ticket_revocation("4567cdef", 5),))
+    cluster.disks[1].files["api_tokens_1"] = state_file_content(cluster.name, encode_format_1(table))
+    for _ in range(2):
+        cluster.start(1)
+        assert cluster.valid(1) == {*API_ROLES, "late"} - {"admin"}
+        assert cluster.nodes[1].derived.revokes_ticket("0123abcd", 0)
+        assert cluster.nodes[1].derived.revokes_ticket("4567cdef", 0)
+        cluster.form([1])
+        cluster.settle()
+        assert stored(cluster, "api_tokens_1") == b""
 
 
 def test_a_node_that_loses_its_committed_version_keeps_the_new_format():

@@ -398,8 +398,19 @@ class ApiTokens:
 
         Also drop the tokens that expired long ago.
         """
-        before, merged, horizon = self._tokens, dict(self._tokens), self._horizon
-        facts = self.derived.facts()
+        before, horizon, facts = self._tokens, self._horizon, self.derived.facts()
+        self._add(table)
+        self._ages.keep_only(self._tokens)
+        self._revoke_outlived()
+        self._delete_expired()
+        self._revoke_descendants()
+        self._check_users()
+        self.on_merged()
+        return self._tokens != before or self._horizon != horizon or self.derived.facts() != facts
+
+    def _add(self, table: TokenTable) -> None:
+        """Take over what a table has that this node lacks."""
+        merged, horizon = dict(self._tokens), self._horizon
         # Partitions may each have created tokens up to the limit.
         room = 2 * API_TOKENS_MAX + REVOKED_KEPT - len(merged)
         self._learn(table)
@@ -416,13 +427,6 @@ class ApiTokens:
                 merged[entry.digest], room, self._unsent = replace(entry, revoked=True), room - 1, True
                 self._host.log("notice", f"API token {entry.name} is too old to be new here, so it counts as revoked")
         self._tokens = merged
-        self._ages.keep_only(merged)
-        self._revoke_outlived()
-        self._delete_expired()
-        self._revoke_descendants()
-        self._check_users()
-        self.on_merged()
-        return self._tokens != before or self._horizon != horizon or self.derived.facts() != facts
 
     def _learn(self, table: TokenTable) -> None:
         """Take over a table's horizon and facts."""
@@ -581,6 +585,9 @@ class ApiTokens:
         table = current or old
         self._tokens = {token.digest: token for token in table.tokens}
         self._learn(table)
+        if current is not None:
+            # A daemon that went back after the commit stores its changes in the old file.
+            self._add(old)
 
     def _read(self, file: str) -> TokenTable | None:
         try:
