@@ -218,8 +218,10 @@ def test_a_new_oncall_token_is_never_sent_as_an_operators_but_its_revocation_is(
     cluster.releases.daemons = False
     cluster.form(NODES)
     assert digest("new") not in cluster.queues[1][0]
-    cluster.nodes[1].revoke("new", lambda _: None)
+    replies = []
+    cluster.nodes[1].revoke("new", replies.append)
     cluster.settle()
+    assert replies == [None]
     assert "new" not in cluster.valid(2)
 
 

@@ -547,7 +547,9 @@ class ApiTokens:
             self._save(self._log_failure)
             self.retry_pending()
         for entries in self._waiting.values():
-            entries.difference_update(table.tokens, table.facts)
+            # Format 1 gives a revoked on-call token with its whole digest another role.
+            oncall = (replace(token, role="oncall") for token in table.tokens if token.revoked)
+            entries.difference_update(table.tokens, table.facts, oncall)
         self._finish_changes()
 
     # The state file
