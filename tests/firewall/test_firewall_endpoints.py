@@ -75,8 +75,13 @@ def test_a_definition_that_is_not_utf_8_is_named_but_does_not_break_the_health_c
         return SimpleNamespace(data=b"--publish=80:90 # caf\xe9")
 
     snapshot = SimpleNamespace(
-        definitions={"app": Definition(Resources(("ha-podman@app.service",)))},
-        owners={"app": SimpleNamespace(state="running", owner=SimpleNamespace(instance="a", nodeid=1))},
+        definitions={
+            "app": Definition(Resources(("ha-podman@app.service",))),
+            "web": Definition(Resources(("web.service",), ("192.0.2.10/24",), check="https://192.0.2.10/")),
+        },
+        owners=dict.fromkeys(
+            ("app", "web"), SimpleNamespace(state="running", owner=SimpleNamespace(instance="a", nodeid=1))
+        ),
         fitness={},
     )
     files = SimpleNamespace(get=get)
@@ -84,4 +89,4 @@ def test_a_definition_that_is_not_utf_8_is_named_but_does_not_break_the_health_c
     with pytest.raises(OperatorError, match=r"app\.podman is not UTF-8"):
         list(endpoints(files, nodes, snapshot))
     shared = SimpleNamespace(is_enabled=True, version=7, report=lambda _: Report(7, "", True, OPENINGS))
-    assert cut_off(files, shared, nodes, snapshot) == ()
+    assert [one.service for one in cut_off(files, shared, nodes, snapshot)] == ["web"]

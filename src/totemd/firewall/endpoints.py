@@ -85,9 +85,8 @@ def cut_off(files: Files, shared: Shared, nodes: Sequence[Node], snapshot: Snaps
         return ()
     groups: dict[tuple[str, NodeId], list[Endpoint]] = {}
     # The status of its service names a container's definition that cannot be decoded.
-    with suppress(OperatorError):
-        for one in endpoints(files, nodes, snapshot):
-            groups.setdefault((one.service, one.nodeid), []).append(one)
+    for one in endpoints(files, nodes, snapshot, skip_undecodable=True):
+        groups.setdefault((one.service, one.nodeid), []).append(one)
     openings: dict[NodeId, Sequence[Opening]] = {}
     for node in nodes:
         report = shared.report(node.nodeid)
@@ -130,8 +129,11 @@ def mirror_rules(mirror: Mirror) -> str:
     return "; ".join(f"{sources} tcp {field} {{ {ports} }} accept" for field in ("dport", "sport"))
 
 
-def endpoints(files: Files, nodes: Sequence[Node], snapshot: Snapshot | None) -> Iterator[Endpoint]:
+def endpoints(
+    files: Files, nodes: Sequence[Node], snapshot: Snapshot | None, *, skip_undecodable: bool = False
+) -> Iterator[Endpoint]:
     """Yield the known ports of the web UI and of the running services, on the members."""
+    skipped = (Refused, OperatorError) if skip_undecodable else (Refused,)
     members = [node.nodeid for node in nodes if node.state == "member"]
     with suppress(Refused, InvalidDocument):
         port = decode(Settings, files.get(SETTINGS).data or b"").port
@@ -142,7 +144,7 @@ def endpoints(files: Files, nodes: Sequence[Node], snapshot: Snapshot | None) ->
         held = snapshot.owners.get(name)
         if held and held.owner.instance and held.state == State.RUNNING and held.owner.nodeid in members:
             fitness = snapshot.fitness.get(held.owner.nodeid, {}).get(name, Fitness(name))
-            with suppress(Refused):
+            with suppress(*skipped):
                 ports = dict.fromkeys(fitness.exposure.listeners, 0) | dict(_published(files, definition.resources))
                 yield from _of_service(name, held.owner.nodeid, definition.resources, ports)
 
