@@ -53,6 +53,11 @@ def shown_version(entries: Mapping[str, bytes], part: Part) -> str | None:
     return version_text(entries.get(_ENTRIES[part], b""))
 
 
+def encode_committed(release: Release) -> bytes:
+    """Return the content of COMMITTED_FILE."""
+    return f"{release}\n".encode()
+
+
 def load_committed(load: Callable[[str], bytes | None]) -> Release:
     """Return the version that this node has committed. A damaged file counts as none, and is written again."""
     return release_of((load(COMMITTED_FILE) or b"").decode("ascii", "replace"))
@@ -219,7 +224,7 @@ class ClusterVersions:
             self._candidate = (self._ring_seq, release)
             if self._candidate == earlier:
                 self._host.set_timer("commit version", COMMIT_RETRY_S, self._commit_if_steady)
-                self._host.persist(COMMITTED_FILE, f"{release}\n".encode(), partial(self._commit_stored, release))
+                self._host.persist(COMMITTED_FILE, encode_committed(release), partial(self._commit_stored, release))
 
     def _speaks_for_cluster(self) -> bool:
         """Return whether this ring is a majority. A new node alone knows nothing of the others, whatever its votes."""

@@ -156,6 +156,8 @@ def reboot_into(site, name, build):
     """Replace a node's totemd."""
     host = site.node(name)
     prepare = host.image.prepare + INSTALL_UNITS
+    # The previous release refuses the replica of a cluster whose version has risen, and fetches a new one.
+    site.shell(name, "systemctl stop totemd-services totemd-files && rm /var/lib/totemd-files/files.sqlite*")
     with faults.stopped(host):
         host.image = replace(host.image, source=build.source, installed=build.installed, prepare=prepare)
     site.wait_for_runner(name)

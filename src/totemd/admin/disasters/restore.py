@@ -58,6 +58,8 @@ from totemd.managed.identity import Identity, new_identity
 from totemd.managed.reserved_ids import is_node_name
 from totemd.managed.text import first_managed_version
 from totemd.record import record
+from totemd.releases import CURRENT
+from totemd.services.cluster_version import COMMITTED_FILE, encode_committed
 from totemd.services.token_migrations import decode_any_table
 from totemd.services.token_table import TokenTable, encode_table, state_file_content, state_file_name
 from totemd.wire.epochs import REQUESTED_MAX, beyond_lost
@@ -200,6 +202,8 @@ class Restore:
         if problem := replica_setup.begin(files.config, node_state=files.state_dir):
             raise CommandError(problem)
         table = decode_any_table(bytes.fromhex(self._backup.manifest.api_tokens)) if with_tokens else TokenTable()
+        # The new cluster begins with this release, so its data can have today's formats at once.
+        write_file(files.state_dir / COMMITTED_FILE, encode_committed(CURRENT), SECRET)
         tokens = files.state_dir / state_file_name(plan.node.nodeid)
         write_file(tokens, state_file_content(plan.cluster_id, encode_table(table)), SECRET)
         files.write_new_cluster(plan.configuration, plan.identity)
