@@ -48,13 +48,11 @@ def accepts(request, tmp_path):
     return connect
 
 
-def enable(files, host, *, sends_chains=True):
+def enable(files, host):
     """Update the authority's files as `web enable --name host` does, and return the one to trust."""
     session = Mock()
     session.daemon.status().cluster_name = "sea"
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(web_access, "cluster_version", lambda _: Mock(has=lambda _: sends_chains))
-        authority, certificate, _ = web_access._authority(session, files, [host], ())
+    authority, certificate, _ = web_access._authority(session, files, [host], ())
     files.update({KEY: authority.encode(), AUTHORITY: certificate.public_bytes(Encoding.PEM)})
     return files[AUTHORITY]
 
@@ -90,17 +88,21 @@ def test_every_file_keeps_working_after_many_widenings(accepts, tmp_path):
             assert accepts(issued(files, host, tmp_path), host, [trusted]), (number, host)
 
 
-def test_a_chain_does_not_escape_the_name_constraints(accepts, tmp_path):
+def test_a_chain_does_not_escape_the_name_constraints(accepts, tmp_path, monkeypatch):
     enable(files := {}, "hake.test")
     trusted, authority = enable(files, "ling.test"), Authority.decode(files[KEY])
+    # The trusted key then signs for the other host.
+    monkeypatch.setattr("totemd.host.web.authority.KEYS_MAX", 2)
     authority.certificate(widened((), ["outside.test"], ()), datetime.now(UTC))
     assert not accepts(issued({KEY: authority.encode()}, "outside.test", tmp_path), "outside.test", [trusted])
 
 
-def test_an_authority_that_was_widened_beside_release_0_3_0_keeps_working(accepts, tmp_path):
+def test_an_authority_that_was_widened_by_release_0_3_0_keeps_working(accepts, tmp_path, monkeypatch):
     enable(files := {}, "hake.test")
-    # That release knows only the first certificate of the key file.
-    key_file, old = files[KEY], enable(files, "ling.test", sends_chains=False)
+    # That release kept the key, and did not add the new certificate to the key file.
+    with monkeypatch.context() as patch:
+        patch.setattr("totemd.host.web.authority.KEYS_MAX", 1)
+        key_file, old = files[KEY], enable(files, "ling.test")
     files[KEY] = key_file
     assert accepts(issued(files, "ling.test", tmp_path), "ling.test", [old])
     new = enable(files, "perch.test")

@@ -26,6 +26,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.addresses import machine_addresses
 from totemd.host.web.authority import PEM, Authority, fingerprint_text, scope_of, widened
+from totemd.host.web.migrations import add_published
 from totemd.host.web.settings import (
     AUTHORITY,
     KEY,
@@ -265,13 +266,12 @@ def _authority(
         authority = Authority.decode(files[KEY])
     except ValueError:
         raise CommandError(f"{KEY} is damaged: replace it with totemctl web enable --new-authority") from None
+    add_published(authority, files.get(AUTHORITY, b""))
     current = authority.latest()
-    with suppress(ValueError):
-        current = authority.latest(x509.load_pem_x509_certificate(files.get(AUTHORITY, b"")))
     scope = widened(scope_of(current), hosts, domains)
     if set(scope) == set(scope_of(current)):
         return authority, current, "kept"
-    return authority, authority.certificate(scope, now, with_new_key=True), "widened"
+    return authority, authority.certificate(scope, now), "widened"
 
 
 def _write(session: Session, files: dict[str, FileEntry], contents: dict[str, bytes]) -> bool:

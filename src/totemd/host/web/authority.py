@@ -121,22 +121,18 @@ class Authority:
         """Return the content of the key file."""
         return KEY_MARK + b"".join(key_text(key) + certificate.public_bytes(PEM) for key, certificate in self._roots)
 
-    def latest(self, published: x509.Certificate | None = None) -> x509.Certificate:
-        """Return the newest certificate. Release 0.3.0 may have `published` one without adding it to the key file."""
-        key = self._roots[0].key
-        if (
-            published
-            and published != self.first
-            and len(self._roots) == 1
-            and published.public_key() == key.public_key()
-        ):
-            self._roots.append(_Root(key, published))
+    def latest(self) -> x509.Certificate:
+        """Return the newest certificate."""
         return self._roots[-1].certificate
 
-    def certificate(self, scope: Sequence[str], now: datetime, *, with_new_key: bool = False) -> x509.Certificate:
+    def add(self, certificate: x509.Certificate) -> None:
+        """Add an existing certificate of the newest key."""
+        self._roots.append(_Root(self._roots[-1].key, certificate))
+
+    def certificate(self, scope: Sequence[str], now: datetime) -> x509.Certificate:
         """Add another certificate for the authority itself."""
         key = self._roots[-1].key
-        if with_new_key and len({key_text(root.key) for root in self._roots}) < KEYS_MAX:
+        if len({key_text(root.key) for root in self._roots}) < KEYS_MAX:
             key = new_key()
         elif len(self._roots) > 1:
             self._roots.pop()
