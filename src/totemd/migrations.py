@@ -1,4 +1,4 @@
-"""Brings what earlier releases have stored in the daemon's state directory into today's form, as it is read.
+"""Brings what earlier releases have stored in a node's state directory into today's form, as it is read.
 
 The files are not rewritten. An event may also arrive in its old form from a member that has stored it.
 """
@@ -7,6 +7,9 @@ import errno
 import os
 import re
 from typing import Any, Final
+
+LEGACY_JUMP: Final = 100_000 << 36
+"""How many versions of the shared files early releases skipped at each recovery."""
 
 _TICKET_DEFAULTS: Final[dict[str, Any]] = {
     "aborted": 0,
@@ -21,6 +24,11 @@ _TICKET_DEFAULTS: Final[dict[str, Any]] = {
     "earlier_users": [],
     "uses": [],
 }
+
+
+def since_last_jump(version: int) -> int:
+    """Return how far a version is beyond the last `LEGACY_JUMP`. No clock reaches one, so the clock counts from it."""
+    return version % LEGACY_JUMP
 
 
 def ticket_row(row: dict[str, Any]) -> dict[str, Any]:

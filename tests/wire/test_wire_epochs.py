@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd.migrations import LEGACY_JUMP
 from totemd.wire.epochs import (
     BLOCK,
     EPOCH_MAX,
     EXACT_MAX,
-    LEGACY_JUMP,
     NARROW,
     beyond_lost,
     clock_problem,

@@ -11,6 +11,8 @@ That epoch advances much faster than a cluster uses epochs, so no lost cluster c
 
 from typing import Final
 
+from totemd import migrations
+
 BLOCK: Final = 1 << 36
 NARROW: Final = 1 << 20
 _WIDE_ONLY: Final = BLOCK // 16
@@ -22,9 +24,6 @@ EPOCH_MAX: Final = (1 << 63) - 2 * BLOCK
 """No epoch begins above this, so every version fits a signed 64-bit integer."""
 REQUESTED_MAX: Final = 1 << 62
 """The largest version that an operator may skip to."""
-
-LEGACY_JUMP: Final = 100_000 * BLOCK
-"""What older releases skip at each recovery."""
 
 EPOCHS_PER_S: Final = 4
 _YEAR_S: Final = 31_557_600
@@ -88,8 +87,7 @@ def clock_problem(time_ns: int, last_write_ns: int = 0) -> str:
 
 def beyond_lost(known: int, time_ns: int, last_write_ns: int = 0) -> int:
     """Return a version above any that lost replicas can have reached. `known` is the highest that is known."""
-    # The jumps of older releases are far ahead of any clock, so the clock counts from the last of them.
-    position = known % LEGACY_JUMP
+    position = migrations.since_last_jump(known)
     by_clock = 0 if clock_problem(time_ns, last_write_ns) else _epochs_by_clock(time_ns)
     reached = _narrow_epochs_before(position)
     if known and not is_narrow(known):
