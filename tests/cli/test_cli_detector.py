@@ -127,14 +127,6 @@ def test_status_is_quiet_when_only_its_exit_status_is_wanted(run, healthy, lossy
         assert run("status", node_of(lossy, 1))[2].startswith("warning: n3 is quarantined")
 
 
-def test_an_older_daemon_reports_none_of_it(run):
-    status = decode_status(STATUS)
-    assert (status.failure_timeout, status.lease, status.quarantined, status.excluded_by) == (None, None, (), ())
-    assert "failure timeout" not in run("status")[2]
-    (finding,) = check_timeouts(CONFIGURATION, status)
-    assert "older totemd" in finding.sentence
-
-
 @pytest.mark.parametrize("key", ["failure_timeout", "lease", "quarantined", "excluded_by"])
 def test_a_malformed_answer_is_a_protocol_error(key):
     with pytest.raises(ProtocolError):

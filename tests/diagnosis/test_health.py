@@ -164,7 +164,7 @@ def test_a_stalled_ring_comes_before_a_missing_member(healthy):
     assert [each.check for each in found[:3]] == ["ring_progress", "files_writable", "members"]
 
 
-def test_an_older_daemon_still_gets_the_last_change_explained(healthy):
+def test_the_last_change_is_explained_although_a_check_is_unknown(healthy):
     state = replace(healthy, events=(HistoryEvent(1, 1, 0.0, "link_up", (), "link 1 is up", {}),))
     state = replace(state, status=replace(state.status, vitals=None))
     first, *others = diagnose(state, evaluate(state))
@@ -193,6 +193,7 @@ def test_a_store_has_until_the_timeout_to_settle(healthy, tmp_path, fields):
     replies = chain([unsettled, STORE] * 2, repeat(unsettled))
     with FakeDaemon(tmp_path / "socket") as store:
         store.handlers["files_status"] = lambda *_: jsonable(next(replies))
+        store.on("files_survey", jsonable(SurveyResults((StoreReport(1, disk_write_s=0.0),))))
         assert store_verdict(healthy, store.path, 10) is Verdict.OK
         assert store_verdict(healthy, store.path, 1) is Verdict.CRITICAL
 
@@ -374,3 +375,11 @@ def test_a_silent_store_vouches_for_nothing(healthy, check):
     survey = SurveyResults((StoreReport(1, disk_write_s=0.0), StoreReport(2, silent_s=9.0)))
     results = evaluate(replace(healthy, store=replace(STORE, survey=survey)))
     assert [each.outcome for each in results if each.check == check] == [Outcome.UNKNOWN]
+
+
+def test_a_replica_that_the_survey_has_missed_is_named(healthy):
+    survey = SurveyResults((StoreReport(1, disk_write_s=0.0),))
+    store = replace(STORE, copies=(ReplicaStatus(1, True), ReplicaStatus(2, True)), survey=survey)
+    (finding,) = (each for each in evaluate(replace(healthy, store=store)) if each.check == "files_disk")
+    assert finding.outcome is Outcome.UNKNOWN
+    assert "node 2 has not reported" in finding.sentence

@@ -127,7 +127,7 @@ def test_each_host_answers_for_its_own_faults_and_only_while_its_report_is_recen
     ("finding", "start"),
     [
         *((found("restart.disabled", (2,), unit=name), name) for name in ("totemd.service", "web", "Web")),
-        (found("unknown.old_store"), "Check "),
+        (found("unknown.check", text="totemd-files is silent"), "Check "),
         (found("files_disk.unwritable", (2,), path="/d"), "totemd-files on"),
         (found("files_disk.slow", (2,), seconds=2.0), "db"),
         (found("symptom", text="corosync.conf is missing"), "corosync.conf"),

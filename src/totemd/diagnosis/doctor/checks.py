@@ -153,9 +153,7 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     running = None if status is None else status.failure_timeout
     timeout = running or configured(configuration)
     text = "; ".join(timeout_lines(timeout))
-    if status is not None and running is None:
-        yield found("time-outs.old", text=text)
-    elif timeout.ring_seconds is None:
+    if timeout.ring_seconds is None:
         yield found("time-outs.no_lease", text=text)
     elif timeout.failover_seconds > FAILOVER_LONG_S:
         yield found("time-outs.long", text=text)

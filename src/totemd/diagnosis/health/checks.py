@@ -75,7 +75,7 @@ def quorum_device(state: Measured) -> Finding | list[Finding]:
     if status.provider is None:
         return NO_PROVIDER
     if status.vitals is None:
-        return found("unknown.old_daemon", what="the quorum device")
+        return unknown("the daemon has not reported on the quorum device")
     devices = {each.nodeid: each.state for each in status.vitals.member_devices}
     devices[status.nodeid] = status.vitals.quorum_device
     if set(devices.values()) == {"none"}:

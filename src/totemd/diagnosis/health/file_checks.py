@@ -52,11 +52,15 @@ def _ids(reports: Iterable[StoreReport]) -> tuple[NodeId, ...]:
     return tuple(sorted({report.nodeid for report in reports}))
 
 
+def _not_reported(nodes: tuple[NodeId, ...]) -> Finding:
+    return unknown(say("totemd-files on {} has not reported its status yet", listed(nodes)))
+
+
 def missing_reports(store: StoreStatus) -> Finding | None:
     """Return the result of a check that has found no fault, if it has not heard from all stores."""
     survey = store.survey
     if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
-        return unknown(say("totemd-files on {} has not reported its status yet", listed(waiting)))
+        return _not_reported(waiting)
     if survey is not None and survey.undelivered_s is not None:
         return unknown("not all replicas of the shared files could be queried in time; run the check again")
     return None
@@ -66,8 +70,9 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Finding:
     if missing := missing_reports(store):
         return missing
     reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}
-    if any(copy.here and copy.nodeid not in reporting for copy in store.copies):
-        return found("unknown.old_store")
+    # A store may have joined or left between the request for the status and the survey.
+    if silent := tuple(copy.nodeid for copy in store.copies if copy.here and copy.nodeid not in reporting):
+        return _not_reported(silent)
     return passed(evidence)
 
 

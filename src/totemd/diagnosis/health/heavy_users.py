@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from totemd.client.records import HostFacts
-from totemd.diagnosis.finding import Finding, found, not_applicable, passed
+from totemd.diagnosis.finding import Finding, found, passed, unknown
 from totemd.diagnosis.health.file_checks import missing_reports
 from totemd.diagnosis.health.host_checks import DAY_S, of_hosts
 from totemd.diagnosis.health.model import Measured, StoreStatus
@@ -49,7 +49,7 @@ def _own_slow_clients(state: Measured) -> Finding:
     """Judge the local daemon by its status, which shows only the present moment."""
     vitals = state.status.vitals
     if vitals is None:
-        return found("unknown.old_daemon", what="slow clients")
+        return unknown("the daemon has not reported on its clients")
     text = f"{vitals.client_backlog_bytes} bytes are queued for the daemon's clients"
     if vitals.client_backlog_bytes < SLOW_CLIENT_BYTES:
         return passed(text)
@@ -65,9 +65,8 @@ def _own_slow_clients(state: Measured) -> Finding:
 
 def wear(store: StoreStatus) -> list[Finding]:
     """Check that no file keeps being rewritten at a rate that wears the disks."""
-    if store.survey is None or store.survey.rewritten is None:
-        return [not_applicable("this node's totemd-files is too old to count the writes of files")]
-    return [*map(_rewritten, store.survey.rewritten)] or [passed("no file keeps being rewritten at a high rate")]
+    files = store.survey.rewritten if store.survey else ()
+    return [*map(_rewritten, files)] or [passed("no file keeps being rewritten at a high rate")]
 
 
 def _rewritten(file: RewrittenFile) -> Finding:

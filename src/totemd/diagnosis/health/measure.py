@@ -213,7 +213,7 @@ def _probe_ring(socket: str | None, timeout_s: float) -> Finding | None:
 
 def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Finding:
     if first.vitals is None:
-        return found("unknown.old_daemon", what="whether the ring is delivering messages")
+        return unknown("the daemon has not reported whether the ring is delivering messages")
     flowing = passed("the token circulates and no message is stuck (no test message was sent)")
     if _has_progressed(first, first):
         return flowing
@@ -279,17 +279,12 @@ def with_usage(files: Files, status: StoreStatus) -> StoreStatus:
     return status
 
 
-def _survey(files: Files, timeout_s: float, *, routine: bool) -> SurveyResults | None:
-    """Query the state of every node's replica. Return None if the local totemd-files is too old for this."""
-    try:
-        for _ in _polls(timeout_s):
-            results = decode(SurveyResults, files.call(file_requests.survey(routine=routine)))
-            if results.is_final:
-                break
-    except Refused as refusal:
-        if refusal.code != "bad_request":
-            raise
-        return None
+def _survey(files: Files, timeout_s: float, *, routine: bool) -> SurveyResults:
+    """Query the state of every node's replica."""
+    for _ in _polls(timeout_s):
+        results = decode(SurveyResults, files.call(file_requests.survey(routine=routine)))
+        if results.is_final:
+            break
     return results
 
 

@@ -60,7 +60,7 @@ class StoreStatus:
     locks: int = 0
     limits: StoreLimits = _NO_LIMITS
     survey: SurveyResults | None = None
-    """The health reports of all nodes' replicas. None if the local totemd-files is too old to collect them."""
+    """The health reports of all nodes' replicas. None if they were not asked for."""
     witness: str = ""
     """Whether the witness of a two-node cluster can keep the shared files writable if a node fails.
 

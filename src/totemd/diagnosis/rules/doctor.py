@@ -91,10 +91,6 @@ RULES: Final = {
         "only {share:.0%} as many multicasts as unicasts {way} {peer} arrive",
         "check the multicast rate limits (storm control) of the switches, or use transport: udpu",
     ),
-    "time-outs.old": Rule(
-        "{text}; these timeouts do not apply yet, because the daemon still runs an older totemd version",
-        "restart the daemon",
-    ),
     "time-outs.no_lease": Rule(
         "{text}",
         "for fast failure detection, check on each node that it runs this version of totemd, and that heartbeats "

@@ -32,14 +32,6 @@ RULES: Final = {
     "passed": Rule("{text}", outcome=Outcome.PASSED),
     "not_applicable": Rule("{text}", outcome=Outcome.NOT_APPLICABLE),
     "unknown.check": Rule("{text}", outcome=_UNKNOWN),
-    "unknown.old_daemon": Rule(
-        "the daemon is too old to report {what}", "upgrade and restart the daemon", outcome=_UNKNOWN
-    ),
-    "unknown.old_store": Rule(
-        "totemd-files on some nodes is too old to report the state of its replica",
-        "upgrade and restart totemd-files on all nodes",
-        outcome=_UNKNOWN,
-    ),
     "unknown.access": Rule("{text}", "run the command as root", outcome=_UNKNOWN),
     "symptom": Rule("{text}", "run `{command}` to find the cause", "totemctl why"),
     "outage": Rule("{outage}; {lead_in}{cause}", "{cause:remedy}"),
