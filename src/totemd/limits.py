@@ -66,9 +66,6 @@ SERVICE_ID_MAX: Final = 63
 STATE_FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Maximum size of a file that a service keeps in the state directory."""
 
-TRANSFER_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Maximum size in bytes of a state transfer from one of the daemon's services to the other members."""
-
 SYNC_SERVICES_MAX: Final = 128
 """Maximum number of services (cpg, cmap and so on) that can be synchronized after a membership change.
 
