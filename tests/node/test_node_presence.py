@@ -81,6 +81,21 @@ def test_nothing_is_confirmed_without_a_lease():
     assert store(formed(3, silence_ms=0)).confirm() == (0, [])
 
 
+def test_nothing_is_confirmed_to_a_store_outside_the_group_of_stores():
+    world = formed(3)
+    client = Client(world, 1)
+    assert client.ask("presence_watch", timeout_ms=60_000) == {}
+    client.ask("cpg_join", group=LOCKS)
+    # Neither a store on another node with the same pid counts, nor another local process.
+    store(world, 2)
+    Client(world, 1, PID + 1).ask("cpg_join", group=FILES)
+    world.run(0.5)
+    assert client.confirm() == (0, [])
+    client.ask("cpg_join", group=FILES)
+    world.run(0.5)
+    assert client.confirm()[1] == [1, 2, 3]
+
+
 def test_a_term_ends_with_the_connection():
     world = formed(3)
     client, second = store(world), Client(world, 1)

@@ -2,7 +2,8 @@
 
 import pytest
 
-from totemd.wire.packets import JOIN_WAITS, Join
+from totemd.totem.effects import LastWill
+from totemd.wire.packets import FEATURE_TOTEMD, JOIN_WAITS, Join
 from worlds.scripted_ring import RING, START, ScriptedNode
 
 
@@ -41,3 +42,12 @@ def test_a_node_exits_at_once_when_all_peers_have_acknowledged_or_left():
 def test_without_leases_one_acknowledgement_is_enough_unless_a_peer_waits(ring):
     assert leave([[join(2)]], **ring) == (1, 10)
     assert leave([[join(2), join(3, flags=JOIN_WAITS)]], **ring) == (3, 70)
+
+
+@pytest.mark.parametrize(("features", "is_totemd"), [(FEATURE_TOTEMD, True), (0, False)], ids=["totemd", "corosync"])
+def test_a_join_shows_whether_a_repeated_leave_could_harm_its_sender(features, is_totemd):
+    node = ScriptedNode()
+    node.core.records.runs_totemd.update({2: True, 3: True})
+    node.receive(Join(4, 4, RING.seq, (1, 2, 3, 4), (), features))
+    will = [effect for effect in node.effects if isinstance(effect, LastWill)][-1]
+    assert will.repeat == is_totemd
