@@ -95,7 +95,7 @@ def test_a_listed_user_uses_and_can_disturb_the_ring(managed: BootedNode, by_han
             ["totemctl", "reload"],
         ):
             machine.must(*user(LISTED), *words)
-        machine.must(*user(LISTED), "totemctl", "shutdown")
+        machine.must(*user(LISTED), "totemctl", "node", "shutdown")
         stopped = ("inactive", "failed")
         assert wait_until(lambda: machine.property("totemd.service", "ActiveState") in stopped, PATIENCE_S)  # noqa: B023
         machine.systemctl("start", "totemd.service")

@@ -14,7 +14,7 @@ from totemd_lab.slew import SettableClock, build_slew
 
 @pytest.fixture(scope="module", autouse=True)
 def no_default_file_store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Keep commands such as `cluster remove` away from a file store that is installed on this host."""
+    """Keep commands such as `node remove` away from a file store that is installed on this host."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("TOTEMD_FILES_SOCKET", str(tmp_path_factory.getbasetemp() / "none.sock"))
         yield

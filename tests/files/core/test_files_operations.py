@@ -209,13 +209,13 @@ def test_common_prefix_of_diverged_replicas_is_found():
 SAME = """
 import hashlib
 from worlds.file_steps import facts, new_state
-from totemd.files.core.operations import Acquire, Admit, Change
+from totemd.files.core.operations import Acquire, AddReplica, Change
 from totemd.files.core.steps import MakeDirectory, Put
 state = new_state()
 for number in range(1, 40):
     state.apply(b"life", number, number, Change((MakeDirectory(f"d{number}"), Put(f"d{number}/f", b"x" * number))))
     state.apply(b"life", 100 + number, 0, Acquire("lm"[number % 2], number, 500, waits=True))
-    state.apply(b"life", 200 + number, 0, Admit(number.to_bytes(16, "big"), number, "n", state.copies_since))
+    state.apply(b"life", 200 + number, 0, AddReplica(number.to_bytes(16, "big"), number, "n", state.copies_since))
 state.begin_epoch(7 << 36, {b"life", b"other"})
 print(hashlib.sha256(repr(sorted(facts(state)["items"].items())).encode()).hexdigest(), state.digest().hex())
 """
