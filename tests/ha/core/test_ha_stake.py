@@ -1,5 +1,6 @@
 """What runners tell the witness, and what the status makes of a witness that sees both servers."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -7,10 +8,12 @@ from test_ha_decisions import running
 from test_ha_observation import MISSING, view
 
 from totemd.admin.disasters import lost_disk
+from totemd.admin.errors import CommandError
 from totemd.files.core.round import OVERRIDABLE, explain
+from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Fencing
-from totemd.ha.core.model.reports import Caveat
-from totemd.ha.core.model.warning_kinds import OUTDATED_DISK
+from totemd.ha.core.model.reports import Caveat, Fitness
+from totemd.ha.core.model.warning_kinds import MISJUDGED_DISK, OUTDATED_DISK, REPLICATION, UNFIT
 from totemd.ha.core.node.stake import stake_in
 from totemd.ownership.marks import STAKE_SHIFT
 from totemd.record import replace
@@ -71,3 +74,28 @@ def test_the_preview_of_a_loss_names_a_server_that_is_only_cut_off(monkeypatch, 
     preview = lost_disk.accept_data_loss.function(session, "web")
     assert preview.losses
     assert ("n2 is still in contact" in str(preview)) == (sees_peer and not is_member)
+
+
+BAR = Condition(UNFIT, "", "it cannot start", Effect.BARS)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "is_current"),
+    [
+        ((), True),
+        ((BAR,), False),
+        ((BAR, Condition(REPLICATION, "r0", "alone")), True),
+        ((BAR, Condition(REPLICATION, "r1", "alone")), False),
+        ((BAR, Condition(REPLICATION, "r0", "alone"), Condition(OUTDATED_DISK, "r0", "old")), False),
+        ((BAR, Condition(MISJUDGED_DISK, "r0", "current"), Condition(OUTDATED_DISK, "r0", "old")), True),
+    ],
+)
+def test_no_loss_is_accepted_while_another_node_reports_a_current_disk(monkeypatch, conditions, is_current):
+    seen = view(with_warning_on_standbys())
+    seen.ring.witness = None
+    seen.placement("web").sightings.fitness = {2: Fitness("web", conditions=conditions)}
+    monkeypatch.setattr(lost_disk, "_resources", lambda *_: ["r0"])
+    monkeypatch.setattr(lost_disk, "_loss", lambda name: lost_disk.Loss(name, None, None))
+    session = SimpleNamespace(services=SimpleNamespace(view=lambda: seen))
+    with pytest.raises(CommandError, match="the disk of n2 is current") if is_current else nullcontext():
+        lost_disk.accept_data_loss.function(session, "web")
