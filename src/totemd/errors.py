@@ -34,11 +34,8 @@ def printable_lines(text: str) -> str:
 def refusal_sentence(subject: str, text: str) -> str:
     """Return the reason for a refused handshake as a sentence about `subject`, the refused node.
 
-    `text` comes from the refusing node and normally starts with a verb, as in "is not in the nodelist".
+    `text` comes from the refusing node and starts with a verb, as in "is not in the nodelist".
     """
-    # Earlier releases send a few reasons that have their own subject.
-    if text.startswith(("its ", "node ")):
-        return say("{} cannot join because {}", subject, text)
     return say("{} {}", subject, text)
 
 

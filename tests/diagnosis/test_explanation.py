@@ -258,11 +258,6 @@ def test_a_rejected_node_learns_the_reason(cluster):
     refusal = Refusal(2, "old", "speaks an older protocol", "update it")
     found = explain(replace(status, refused_by=(refusal,)), nodes, (), 0.0)[0]
     assert found.sentence == "node 2 refuses node 1: node 1 speaks an older protocol"
-    for text in ("its key was retired", "node 1 is here already, and alive"):
-        refused = replace(status, refused_by=(replace(refusal, text=text),))
-        assert (
-            explain(refused, nodes, (), 0.0)[0].sentence == f"node 2 refuses node 1: node 1 cannot join because {text}"
-        )
     assert found.remedy == "update it"
 
 
