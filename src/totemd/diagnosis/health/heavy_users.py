@@ -65,8 +65,8 @@ def _own_slow_clients(state: Measured) -> Finding:
 
 def wear(store: StoreStatus) -> list[Finding]:
     """Check that no file keeps being rewritten at a rate that wears the disks."""
-    files = store.survey.rewritten if store.survey else ()
-    return [*map(_rewritten, files)] or [passed("no file keeps being rewritten at a high rate")]
+    files = store.survey.rewritten if store.survey else None
+    return [*map(_rewritten, files or ())] or [passed("no file keeps being rewritten at a high rate")]
 
 
 def _rewritten(file: RewrittenFile) -> Finding:

@@ -94,8 +94,8 @@ def _lag(store: StoreStatus, report: StoreReport) -> int | None:
 
 
 def _rewritten_rate(store: StoreStatus) -> int:
-    files = store.survey.rewritten if store.survey else ()
-    return sum(each.bytes_per_s for each in files)
+    files = store.survey.rewritten if store.survey else None
+    return sum(each.bytes_per_s for each in files or ())
 
 
 def _slow_backlog(host: HostFacts) -> int | None:

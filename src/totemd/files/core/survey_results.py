@@ -51,8 +51,8 @@ class SurveyResults:
     stores: tuple[StoreReport, ...]
     undelivered_s: float | None = None
     """Seconds for which this node's health report has been waiting for delivery by the ring, or None."""
-    rewritten: tuple[RewrittenFile, ...] = ()
-    """The files that any node keeps rewriting, as the local store has counted."""
+    rewritten: tuple[RewrittenFile, ...] | None = None
+    """The files that any node keeps rewriting, as the local store has counted. None if it has not said."""
 
     @property
     def is_stalled(self) -> bool:
