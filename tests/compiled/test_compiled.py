@@ -141,7 +141,7 @@ def unwatched(wheel: Path) -> list[Path]:
 
 
 def play(python: str) -> list[str]:
-    done = subprocess.run([python, "-c", PLAY], capture_output=True, text=True, timeout=400)
+    done = subprocess.run([python, "-c", PLAY], cwd=ROOT / "tests/lab", capture_output=True, text=True, timeout=400)
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()
 

@@ -135,6 +135,7 @@ class FakeDaemon:
             "nodes": lambda connection, ident, arguments: NODES,
             "history": lambda connection, ident, arguments: {"events": []},
             "hosts": lambda connection, ident, arguments: {"hosts": []},
+            "stop_intent": lambda connection, ident, arguments: {"loses_quorum": False},
         }
         self.version = "0.1.0"
         self.features: list[str] = []

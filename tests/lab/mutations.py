@@ -174,7 +174,7 @@ def plant(mutation: Mutation, patch: pytest.MonkeyPatch) -> None:
         patch.setattr(original.__globals__[owner], name, mutated)
         return
     for path, module in list(sys.modules.items()):
-        if path.startswith("totemd.") and getattr(module, name, None) is original:
+        if path.startswith(("totemd.", "simulator.")) and getattr(module, name, None) is original:
             patch.setattr(module, name, mutated)
 
 

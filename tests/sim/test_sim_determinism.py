@@ -31,7 +31,7 @@ for seed in {SEEDS}:
 def digests(python: str, hash_seed: int) -> list[str]:
     """Return the trace digests that another process computes."""
     # The core's dependencies also work in pure Python, so any interpreter can use our installed copies.
-    path = os.pathsep.join((str(ROOT / "src"), str(Path(msgpack.__file__).parents[1])))
+    path = os.pathsep.join((str(ROOT / "src"), str(ROOT / "tests/lab"), str(Path(msgpack.__file__).parents[1])))
     environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": path}
     result = subprocess.run([python, "-c", PROGRAM], env=environment, capture_output=True, text=True, check=True)
     return result.stdout.split()

@@ -523,7 +523,9 @@ def test_a_report_is_bounded(text):
     cluster.run()
     assert len(cluster.files[f"{NODES}/1"][1]) <= REPORT_BYTES_MAX
     entries, version = cluster.snapshot.reports[1].services, cluster.version
-    assert [bool(one.problem and one.warning) and one.units[-1].name for one in entries] == ["..."] * FEW_SERVICES_MAX
+    assert [bool(one.problem and one.conditions) and one.units[-1].name for one in entries] == [
+        "..."
+    ] * FEW_SERVICES_MAX
     assert (cluster.run(), cluster.version) == ([], version)
 
 
