@@ -521,7 +521,7 @@ def test_secrets_require_an_encrypted_ring(files, tmp_path):
         files.make_directory("/private")
     (tmp_path / "sealed").mkdir()
     with LonelyFiles(tmp_path / "sealed", sealed=True) as lonely, open_files(lonely.socket) as sealed:
-        sealed.make_directory("/private")
+        sealed.make_directory("/private", may_exist=True)
         sealed.put("/private/key", b"x")
         assert sealed.stat("/private/key").mode == 0o600
 
