@@ -75,9 +75,11 @@ def add_missing_users(backup):
     """Make the backup look as if the old hosts had users that this machine lacks."""
 
     def header(manifest):
-        write_backup(out := io.BytesIO(), manifest, [])
+        write_backup(out := io.BytesIO(), manifest, [], number)
         return out.getvalue()[:-CHECKSUM_BYTES]
 
+    # A new cluster may not have committed its version yet.
+    number = int(backup.read_bytes().partition(b"\n")[0].split()[-1])
     with open_backup(backup) as saved:
         manifest = saved.manifest
     entries = backup.read_bytes()[len(header(manifest)) : -CHECKSUM_BYTES]
