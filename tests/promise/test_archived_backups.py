@@ -12,7 +12,7 @@ from totemd_lab.loopback import LoopbackCluster, managed_cluster, wait_writable
 from totemd_lab.released import PRESENT
 from web_service import web_service
 
-pytestmark = [pytest.mark.slow, pytest.mark.gate, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 LIVE_STATE = (
     "/totemd-services/owners",

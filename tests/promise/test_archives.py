@@ -38,7 +38,7 @@ from totemd_lab.released import PRESENT
 from totemd_lab.waiting import wait_for
 from web_service import web_service
 
-pytestmark = [pytest.mark.slow, pytest.mark.gate, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 KEPT = Kept(free=("reason", "no_takeover", "problem", "obstacle", "evidence", "file"), growing=("events", "warnings"))
 """Texts for people and local paths may differ, and the history grows."""
@@ -329,10 +329,16 @@ CHECKS = (
 """In their order: the key that a manifest needs, the check, and its markers."""
 
 
+def tier_of(archive):
+    """Every change opens the oldest and the newest archive. All of them would take a fifth of the gate's time."""
+    oldest, *_, newest = archives_with("hake")
+    return [pytest.mark.gate] if archive in (oldest, newest) else []
+
+
 @pytest.mark.parametrize(
     ("archive", "check"),
     [
-        pytest.param(archive, check, id=f"{name_of(archive)}-{check.__name__}", marks=marks)
+        pytest.param(archive, check, id=f"{name_of(archive)}-{check.__name__}", marks=marks + tier_of(archive))
         for archive in archives_with("hake")
         for key, check, *marks in CHECKS
         if key in manifest_of(archive)

@@ -38,6 +38,8 @@ FORMS = {
     "windows-1252": lambda text: f"{text}# é\n".encode("cp1252"),
 }
 """How people and their editors save a text."""
+NOT_UTF8 = ("utf-16", "windows-1252")
+"""These are refused when they are read, but must stay as secret as the others."""
 STARTED = ("crlf", "bom", "old")
 """The resources that get a real start, which costs a process each."""
 NAMES = ("db (copy 2).ocf", "é-茨.ocf", "db.OCF")

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 from anyio.from_thread import start_blocking_portal
-from planted_secrets import FORMS, LISTED_USERS, STARTED, Planter
+from planted_secrets import FORMS, LISTED_USERS, NOT_UTF8, STARTED, Planter
 
 from service_site import FakeHost
 from totemd.admin.disasters.backup_file import open_backup
@@ -23,6 +23,7 @@ from totemd.admin.session import Session
 from totemd.client import blocking, open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.errors import OperatorError
 from totemd.files.reserved import APPROVALS
 from totemd.ha.agents import resource
 from totemd.ha.core.model.inquiries import LogAnswer
@@ -218,6 +219,7 @@ def test_root_finds_every_marker_in_the_files(site):
         "cluster key",
         "node key",
         *(f"{role} token" for role in API_ROLES),
+        *(f"fence, {form}" for form in NOT_UTF8),
     }
 
 
@@ -299,11 +301,16 @@ def test_the_agents_logs_and_a_report_have_no_marker(site, tmp_path):
     assert not sightings(site, [*sources, ("report", (tmp_path / "report").read_bytes())])
 
 
-def test_every_form_works(site, monkeypatch):
-    assert [result for result in site.commands if result[0]] == []
+def test_every_form_works_or_is_refused_by_name(site, monkeypatch):
+    refusals = [errors for status, _, errors in site.commands if status]
+    for form, refusal in zip(NOT_UTF8, refusals, strict=True):
+        assert f"/{form} is not UTF-8 text" in refusal
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(site.node.store.socket))
     monkeypatch.setattr(resource, "OCF_ROOT", site.planter.directory / "usr/lib/ocf")
-    for form in FORMS:
+    for form in NOT_UTF8:
+        with pytest.raises(OperatorError, match=rf"/agents/{form}\.ocf is not UTF-8 text"):
+            resource.read(form)
+    for form in FORMS.keys() - NOT_UTF8:
         assert site.planter.markers[resource.read(form).values["password"]] == f"current agent, {form}: password"
     for name in STARTED:
         assert "refused: *** <login> app:***@db.example" in site.planter.journal[f"ha-ocf@{name}.service"]
