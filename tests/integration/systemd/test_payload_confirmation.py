@@ -193,11 +193,11 @@ def test_an_upgrade_keeps_the_guard_of_a_running_project_and_frees_its_bystander
         present = snapshot(stack, plain=True)
         site = Site(stack, released)
         site.start_bystanders("hake")
-        site.shell("hake", "cd /srv/shop && docker-compose --profile app up -d && systemctl start shop")
         site.ctl(f"service add shop --unit shop.service {PLACEMENT}")
         site.wait_until_on("hake", ["shop"])
+        site.wait_for_guards(["shop"])
         before = site.judge.now("shop")
-        # Otherwise it would move, and its next start would confirm it.
+        # Otherwise it would move, and its next start would confirm it again.
         site.ctl("service maintenance on shop")
         for node in reversed(NAMES):
             site.upgrade(node, present)

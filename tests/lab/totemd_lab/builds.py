@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from totemd_lab.booted import ROOT, WORK_TREE, Image
-from totemd_lab.released import extract_source, install_released
+from totemd_lab.released import add_locked_libraries, extract_source, install_released
 
 
 def snapshot(stack: ExitStack, release: str = "", *, plain: bool = False) -> Image:
@@ -19,6 +19,7 @@ def snapshot(stack: ExitStack, release: str = "", *, plain: bool = False) -> Ima
     source = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-source-")))
     if release:
         source = extract_source(release, source)
+        add_locked_libraries(source, source / "src")
     else:
         for directory in ("src", "protocol", "packaging"):
             shutil.copytree(ROOT / directory, source / directory)

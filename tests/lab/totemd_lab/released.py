@@ -12,11 +12,15 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import tomllib
 import venv
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from importlib import metadata
 from pathlib import Path
 from typing import NamedTuple
+
+from packaging.requirements import Requirement
 
 from totemd_lab.places import SLOWNESS
 
@@ -109,11 +113,24 @@ def extract_source(commit: str, scratch: Path, *paths: str) -> Path:
     return scratch / "source"
 
 
+def add_locked_libraries(source: Path, target: Path) -> None:
+    """Install a release's own versions of its libraries, where ours differ. It may not work with later ones."""
+    project = tomllib.loads((source / "pyproject.toml").read_text())["project"]
+    needed = {Requirement(line).name for line in project["dependencies"] + project["optional-dependencies"]["web"]}
+    lines = (source / "constraints.txt").read_text().splitlines()
+    locked = [Requirement(line) for line in lines if not line.startswith("#")]
+    differing = [str(one) for one in locked if one.name in needed and metadata.version(one.name) not in one.specifier]
+    if differing:
+        command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(target)]
+        subprocess.run([*command, *differing], capture_output=True, timeout=INSTALL_TIMEOUT_S, check=True)
+
+
 def _install(source: Path, installed: Installed, *, plain: bool) -> None:
-    """Install with pip, as users do. Dependencies come from the current environment and are not downloaded."""
+    """Install with pip, as users do. Most dependencies come from the current environment."""
     venv.create(installed.environment, clear=True, symlinks=True, with_pip=False)
     (packages,) = installed.environment.glob("lib/python*/site-packages")
     (packages / "libraries.pth").write_text(f"{sysconfig.get_path('purelib')}\n")
+    add_locked_libraries(source, packages)
     command = [sys.executable, "-m", "pip", "--python", installed.python, "install", "--no-build-isolation"]
     done = subprocess.run(
         [*command, "--disable-pip-version-check", str(source)],
