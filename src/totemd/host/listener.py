@@ -7,6 +7,7 @@ import fcntl
 import os
 import socket
 import stat
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -18,6 +19,9 @@ BACKLOG: Final = 128
 
 LOCK_SUFFIX: Final = ".lock"
 """The suffix appended to the socket's path to name its lock file."""
+
+TIDYING_S: Final = 1.0
+"""How long to wait at startup for the lock on the socket's directory."""
 
 
 class Listener:
@@ -46,6 +50,7 @@ class Listener:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         if not _lock_file(path.with_name(path.name + LOCK_SUFFIX), opened):
             raise MachineError(f"another totemd serves {path}; stop it or choose another {self._option}")
+        _lock_directory(path.parent, opened)
         _remove_stale(path, self._option)
         listener = opened.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         listener.setblocking(False)
@@ -83,6 +88,16 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
             opened.callback(_unlink, path)
             return True
     return False
+
+
+def _lock_directory(directory: Path, opened: ExitStack) -> None:
+    """Keep totemd-tidy@.service from emptying `directory`. Any reader can hold that lock, so do not insist on it."""
+    end = time.monotonic() + TIDYING_S
+    while (descriptor := _lock(directory, os.O_RDONLY | os.O_DIRECTORY)) is None:
+        if time.monotonic() > end:
+            return
+        time.sleep(0.02)
+    opened.callback(os.close, descriptor)
 
 
 def _remove_stale(path: Path, option: str) -> None:

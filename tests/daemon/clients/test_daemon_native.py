@@ -17,6 +17,7 @@ from descriptors import leaked_since, open_descriptors
 from totemd.daemon.clients import native as clients
 from totemd.daemon.clients.native import Clients, connections_max
 from totemd.errors import MachineError
+from totemd.host import listener
 from totemd.host.listener import Listener
 from totemd.ipc.native import backlog
 from totemd.ipc.native.frames import REPLY_BOUNDS, Frame, FrameDecoder, encode_frame
@@ -450,7 +451,8 @@ def locked(directory: Path) -> Iterator[None]:
     os.close(descriptor)
 
 
-def test_an_unprivileged_lock_cannot_block_daemon_startup(tmp_path: Path) -> None:
+def test_an_unprivileged_lock_cannot_block_daemon_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener, "TIDYING_S", 0.05)
     path = tmp_path / "totemd.sock"
     stale_socket(path)
     with locked(tmp_path), closing(Listener(path)):
@@ -458,6 +460,13 @@ def test_an_unprivileged_lock_cannot_block_daemon_startup(tmp_path: Path) -> Non
         assert (tmp_path / "totemd.sock.lock").stat().st_mode & 0o777 == 0o600
         with pytest.raises(MachineError, match="another totemd serves"):
             Listener(path)
+
+
+def test_a_listener_holds_the_lock_that_the_tidying_unit_takes(tmp_path: Path) -> None:
+    with closing(Listener(tmp_path / "totemd.sock")), pytest.raises(BlockingIOError), locked(tmp_path):
+        pass
+    with locked(tmp_path):
+        pass
 
 
 def not_a_socket(path: Path) -> None:

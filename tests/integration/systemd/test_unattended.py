@@ -97,7 +97,7 @@ def test_commands_and_user_data_can_be_repeated(booted, hosts):
     (tope.out / "ticket").write_text(user_data)
     join = ("sh", "-c", "totemctl cluster join --if-needed </lab/out/ticket")
     shell(tope, "systemctl stop totemd")
-    assert cluster(hake, "remove tope")["changed"]
+    assert json.loads(shell(hake, "totemctl --json node remove tope"))["changed"]
     shell(tope, "systemctl start --no-block totemd")
     assert wait_until(lambda: "was removed" in tope.run(*join)[1], 60), tope.journal()
     shell(tope, "systemctl stop totemd && totemctl cluster separate --yes")
@@ -162,7 +162,7 @@ def test_the_second_run_of_the_role_changes_nothing(booted, hosts, tmp_path):
 
     # A reinstalled first host must join the others instead of creating another cluster.
     shell(hake, "systemctl stop totemd && totemctl cluster separate --yes")
-    cluster(ling, "remove hake")
+    shell(ling, "totemctl node remove hake")
     value = "/var/log/$HOME 'a'; b"
     extra = shlex.quote(json.dumps({"totemd_settings": {"totem.silence": None, "logging.logfile": value}}))
     assert control.play(f"{playbook} --limit hake,ling -e {extra}") == {"hake", "ling"}
