@@ -104,13 +104,19 @@ def test_a_late_node_loses_quorum_as_soon_as_any_other(count):
     assert 1 in lost_quorum(world, began)
 
 
-@pytest.mark.parametrize("split_s", [3.3, *slow(9)])
-@pytest.mark.parametrize(("count", "within_s"), [(4, 15), *slow((5, 15), (7, 30))])
-def test_one_late_node_passes_its_probation_with_a_healthy_majority(count, within_s, split_s, request):
+OFTEN_LATE = pytest.mark.xfail(reason="one of five nodes is back in time after only about half of the splits near 9 s")
+
+
+@pytest.mark.parametrize(
+    ("count", "within_s", "split_s"),
+    [
+        (4, 15, 3.3),
+        *slow((4, 15, 9), (5, 15, 3.3), (7, 30, 3.3), (7, 30, 9)),
+        pytest.param(5, 15, 9, marks=[pytest.mark.slow, OFTEN_LATE]),
+    ],
+)
+def test_one_late_node_passes_its_probation_with_a_healthy_majority(count, within_s, split_s):
     """[BACK-4] [BACK-5] Echoes and probes at the members' own pace would be more than it can read."""
-    if (count, split_s) == (5, 9):
-        reason = "one of five nodes is back in time after only about half of the splits of 8 to 11 s"
-        request.applymarker(pytest.mark.xfail(reason=reason))
     world = under_quota(count, (count,))
     cut_off(world, count)
     world.run(split_s)
