@@ -23,6 +23,7 @@ RELEASED = json.loads(Path(__file__).with_name("public_interface.json").read_tex
 
 REMOVED = {
     # A pattern for lines of `losses`, and the words with which the changelog names them.
+    r".*: (--acknowledge|query acknowledge =) unfenced-disk": "`unfenced-disk`",
     r"totemctl simulate": "`totemctl simulate`",
     r"totemctl (pause|shutdown|kill|votes)": "`totemctl {1}`",
     r"totemctl cluster (doctor|node|drain|undrain|readmit|renew-session|remove)": "`totemctl cluster {1}`",

@@ -1,5 +1,6 @@
 """The operations on highly available services. `totemd.ha.admin` decides and writes; these wait, warn and advise."""
 
+import re
 import shlex
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
@@ -18,6 +19,7 @@ from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.admin.requests import find_service
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
 from totemd.ha.forecast.memory import overcommitted_now
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.forecast.results import Event, Forecast
@@ -31,6 +33,7 @@ from totemd.ownership.migration import Manner
 from totemd.record import record, replace
 
 WAIT_S: Final = 30.0
+RISKS_HELP: Final = "The ids of the risks to accept, separated by commas"
 Wait: TypeAlias = Annotated[float, Field("Seconds to wait for the result; 0 means not at all", 0, 60, in_query=True)]
 _Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 255, api_name="nodeid")]
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
@@ -39,7 +42,7 @@ _Save: TypeAlias = Annotated[bool, Field("Save and resume virtual machines inste
 _Discard: TypeAlias = Annotated[bool, Field("Boot virtual machines whose memory does not load", in_query=True)]
 _DryRun: TypeAlias = Annotated[bool, Field("Only say how each service would move", in_query=True)]
 _Event: TypeAlias = Annotated[Literal["failure", "drain"], Field("What happens to the node")]
-Risk: TypeAlias = Literal["unfenced-disk"] | None
+Risks: TypeAlias = Annotated[str | None, Field(RISKS_HELP, in_query=True)]
 
 NODE_ROWS_MAX: Final = 32 * FEW_SERVICES_MAX
 """This bounds the result of a change, which the daemons keep for a repeated request."""
@@ -189,10 +192,11 @@ def put_service(
     dry_run: bool = False,
     wait_s: Wait = WAIT_S,
     show: _Show = lambda _: None,
-    acknowledge: Risk = None,
+    acknowledge: Risks = None,
 ) -> ServiceChange:
     """Define and start a service, or replace its settings. Nothing is changed if the nodes object."""
-    return _define(session, Proposal(name, settings, True, replaces, force, dry_run, bool(acknowledge)), wait_s, show)
+    proposal = Proposal(name, settings, True, replaces, force, dry_run, risk_ids(acknowledge))
+    return _define(session, proposal, wait_s, show)
 
 
 @operation(_declare("Edit", "service set NAME", "PATCH /services/{name}", "new settings for service {name}"))
@@ -204,10 +208,20 @@ def set_service(
     dry_run: bool = False,
     wait_s: Wait = WAIT_S,
     show: _Show = lambda _: None,
-    acknowledge: Risk = None,
+    acknowledge: Risks = None,
 ) -> ServiceChange:
     """Change some settings of a service, and keep the others. New units or addresses restart it."""
-    return _define(session, Proposal(name, settings, False, True, force, dry_run, bool(acknowledge)), wait_s, show)
+    proposal = Proposal(name, settings, False, True, force, dry_run, risk_ids(acknowledge))
+    return _define(session, proposal, wait_s, show)
+
+
+def risk_ids(acknowledge: str | None) -> tuple[str, ...]:
+    """Split the argument `acknowledge`. Raise CommandError if a part cannot be the id of a warning."""
+    ids = tuple(word.strip() for word in acknowledge.split(",")) if acknowledge else ()
+    for one in ids:
+        if one != UNFENCED_DISK and not re.fullmatch(r"[a-z-]{1,40}:[!-~]{1,255}", one):
+            raise CommandError(f"--acknowledge takes the id of a warning, as KIND:SUBJECT, not {one!r}", "invalid")
+    return ids
 
 
 def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[[Preview], None]) -> ServiceChange:

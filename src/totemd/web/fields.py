@@ -8,7 +8,6 @@ from typing import Any, Final, Literal, NotRequired, TypedDict, Union, get_args,
 from totemd.admin.operation import Argument
 from totemd.durations import unit_of
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
 from totemd.ha.settings import BY_KEY, DEFAULTS, SETTINGS, Kind, explained, settings_of, status_rows
 from totemd.ha.status import Overview, ServiceStatus
 from totemd.presentation.service_timers import timer_rows
@@ -51,10 +50,9 @@ _NAME: Final = Field(name="name", kind="text", label="Name", help="Letters, digi
 
 _ACKNOWLEDGE: Final = Field(
     name="acknowledge",
-    kind="choice",
+    kind="text",
     label="Acknowledge",
-    help="Lets a disk without fencing fail over automatically. Two nodes then write to it if an unmount hangs.",
-    choices=[(None, ""), (UNFENCED_DISK, UNFENCED_DISK)],
+    help="The ids of the risks to accept, as a warning or a refusal names them, separated by commas.",
     location="query",
     group=BY_KEY["watchdog_s"].group,
 )

@@ -47,7 +47,7 @@ def _define(arguments: Namespace, operation: Callable[..., ServiceChange], base:
         raise WrongUsage(str(error)) from None
     with open_session(arguments) as session:
         options = {"force": arguments.force, "dry_run": dry_run, "wait_s": wait_of(arguments), "show": show}
-        done = operation(session, name, settings, acknowledge=arguments.acknowledge, **options)
+        done = operation(session, name, settings, acknowledge=",".join(arguments.acknowledge), **options)
     text = "Dry run: nothing was changed." if done.changed else f"{name} already has these settings."
     return print_change(arguments, done, text if dry_run else "")
 

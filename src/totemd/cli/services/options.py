@@ -5,8 +5,7 @@ from typing import Any, Final
 
 from totemd.durations import Duration, unit_of
 from totemd.ha.core.model.memory import parse_mib
-from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
-from totemd.ha.settings import BY_KEY, SETTINGS, Kind, explained
+from totemd.ha.settings import SETTINGS, Kind, explained
 from totemd.presentation.terminal.command_line import number, seconds
 
 
@@ -54,15 +53,21 @@ def add_settings(parser: ArgumentParser) -> None:
         if setting.kind is Kind.MEMORY:
             text += "; a size such as 4G works too"
         groups[setting.group].add_argument(f"--{setting.option}", dest=setting.key, default=None, help=text, **details)
-    groups[BY_KEY["fencing"].group].add_argument(
-        "--acknowledge",
-        choices=[UNFENCED_DISK],
-        help="let a disk without fencing fail over automatically, although two nodes write to it if an unmount hangs",
-    )
+    add_acknowledge(parser)
     parser.add_argument(
         "--dry-run", action="store_true", help="only ask the nodes, and show what would happen (`preview` with --json)"
     )
     parser.add_argument("--force", action="store_true", help="go ahead although the nodes object, or none can run it")
+
+
+def add_acknowledge(parser: ArgumentParser) -> None:
+    parser.add_argument(
+        "--acknowledge",
+        metavar="ID",
+        action="append",
+        default=[],
+        help="accept the risk that a warning or a refusal names by this id; repeat it for several",
+    )
 
 
 def setting_key(option: str) -> str:

@@ -14,7 +14,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
 from totemd.ha.core.model.migrations import stored_forms
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.core.model.warning_kinds import VITAL
+from totemd.ha.core.model.warning_kinds import UNFENCED_DISK, VITAL
 from totemd.ha.settings import DEFAULTS, Settings
 from totemd.ha.status import View
 from totemd.ids import NodeId
@@ -34,7 +34,8 @@ class Proposal:
     replaces: bool = False
     force: bool = False
     dry_run: bool = False
-    accepts_unfenced: bool = False
+    acknowledged: tuple[str, ...] = ()
+    """The ids of the warnings to accept."""
 
 
 @record
@@ -126,8 +127,10 @@ def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessm
     others = (one for other, one in view.snapshot.definitions.items() if other != name)
     new = applied(settings, old, others, stateful=stateful)
     is_same = old in stored_forms(new)
-    if proposal.accepts_unfenced:
-        ids = storage.mount_warnings(view, name, new, answers)
+    if ids := set(proposal.acknowledged):
+        if UNFENCED_DISK in ids:
+            ids.remove(UNFENCED_DISK)
+            ids |= storage.mount_warnings(view, name, new, answers)
         new = replace(new, acknowledged=tuple(sorted(ids.union(new.acknowledged))))
     validate(view, name, new)
     if new == old:

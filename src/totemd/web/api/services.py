@@ -13,7 +13,7 @@ from msgspec.structs import asdict
 
 from totemd.admin import catalogue, service_files, services
 from totemd.admin import operation as admin
-from totemd.admin.services import WAIT_S, Risk, ServiceChange
+from totemd.admin.services import RISKS_HELP, WAIT_S, ServiceChange
 from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin.requests import find_service
@@ -35,7 +35,7 @@ _Wait = Annotated[
 ]
 _Force = Annotated[bool, Meta(description="Go ahead although the nodes object, or none can run the service.")]
 _DryRun = Annotated[bool, Meta(description="Only ask the nodes. `changed` then says whether anything would change.")]
-_Acknowledge = Annotated[Risk, Meta(description="Allow an automatic takeover although a disk has no fencing.")]
+_Acknowledge = Annotated[str | None, Meta(description=f"{RISKS_HELP}.")]
 
 # The fields of a GET response that are not settings: the cluster's own, and those that other operations change.
 _STATUS: Final = frozenset(field.name for field in fields(ServiceStatus)) - {"definition"}
