@@ -47,6 +47,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "migration_network",
     "migration_timeout_s",
     "needs_stop_command",
+    "outside_work",
     "payloads",
     "ran_with",
     "routes",

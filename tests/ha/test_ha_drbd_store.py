@@ -134,7 +134,7 @@ def test_accepting_the_loss_needs_yes(node, tools, ledger, capsys):
         host = FakeHost(portal, node, node.store)
         host.boot()
         unit = f"--unit=ha-drbd@{tools.name}.service"
-        added = totemctl("service", "add", "data", unit, "--acknowledge=unfenced-disk", "--no-wait")
+        added = totemctl("service", "add", "data", unit, "--no-wait")
         host.halt()
     assert added[0] == 0, added
     peer_records(ledger, alone=True)

@@ -39,7 +39,7 @@ async def world(monkeypatch, nursery):
     made = World()
     monkeypatch.setattr(process, "clock", trio.current_time)
     monkeypatch.setattr(process, "sleep_s", float)
-    monkeypatch.setattr(process, "Runner", lambda *_: made.core)
+    monkeypatch.setattr(process, "Runner", lambda *_, **__: made.core)
     monkeypatch.setattr(process, "retry_in_thread", AsyncMock())
     monkeypatch.setattr(process, "all_hazards", list)
     for name in ("_boot_id", "Network", "Inventory", "Inquiries", "Scheduler", "Surveyor"):

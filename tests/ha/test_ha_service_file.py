@@ -206,7 +206,7 @@ def test_no_truncated_export_changes_anything(cluster):
         ('interface = "eth0"', "needs --address"),
         ('address = "192.0.2.9/25"', "belongs to service db"),
         ('acknowledge = "unobserved:2"', "one incident"),
-        ('acknowledge = "unfenced"', "takes unfenced-disk"),
+        ('acknowledge = "unfenced"', "takes ids"),
         ("[services.x]", "service.web"),
         ('[service."a\\u001b"]', "invalid name"),
         ("[service.empty]", "needs 1 to"),
@@ -311,11 +311,11 @@ def test_live_state_stays(cluster):
     cluster.refuses(DB, "maintenance is on", prune=True, dry_run=True)
 
 
-def test_a_disk_needs_fencing_or_an_acknowledgement(cluster):
+def test_a_file_gives_and_takes_back_an_acknowledgement_without_a_request(cluster):
     text = '[service.db]\nunit = "sda.mount"\n'
-    for line, is_unfenced in (("", True), ('acknowledge = "unfenced-disk"', False), ("", True)):
+    for line, ids in (("", ()), ('acknowledge = "unfenced:sda.mount"', ("unfenced:sda.mount",)), ("", ())):
         assert cluster.apply(text + line)
-        assert (cluster.definitions["db"].needs_fence_device, cluster.definitions["db"].request) == (is_unfenced, 1)
+        assert (cluster.definitions["db"].acknowledged, cluster.definitions["db"].request) == (ids, 1)
         assert not cluster.apply(text + line)
 
 

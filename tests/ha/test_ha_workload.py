@@ -23,6 +23,7 @@ from totemd.ha.runner.watches import drivers, mount_watch
 from totemd.ha.runner.watches.drbd_watch import DrbdWatch
 from totemd.ha.runner.watches.stall_watch import StallWatch
 from totemd.ha.runner.workload import SystemdWorkload
+from totemd.ownership.rules import MANUAL, Contender, OwnerRecord, Terms
 from totemd.ownership.states import State
 
 pytestmark = pytest.mark.trio
@@ -229,3 +230,36 @@ async def test_a_standby_whose_trial_of_a_guest_does_not_end_is_not_ready(host, 
     await trio.sleep(Attendant.valid_s)
     assert [one.id for one in workload.observation.warnings] == ["unwatched:guests"]
     assert workload.observation.ability == "unknown"
+
+
+def edited(*, needs_fencing):
+    scope = scope_of("web.socket")
+    scope.start_order.append("web.socket")
+    unit = scope.members["web.socket"].unit
+    unit.shares_storage = needs_fencing
+    return scope
+
+
+async def test_a_disk_that_the_start_itself_finds_waits_until_the_record_forbids_a_takeover(host, autojump_clock):
+    workload = await host.manage("web.socket")
+
+    async def rescan(*_):
+        workload.rescoped(edited(needs_fencing=True))
+
+    host.inventory.rescan = rescan
+    workload.note_record(OwnerRecord(Contender(), Terms()))
+    await start(workload, 100)
+    assert (workload.state, host.systemd.started, workload.units[0].disk) == (State.STARTING, [], True)
+    workload.note_record(OwnerRecord(Contender(), Terms(mode=MANUAL)))
+    await trio.sleep(0.1)
+    assert host.systemd.started == ["web.socket"]
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_an_edit_ends_the_need_for_fencing_only_in_a_stopped_service(host, autojump_clock, is_running):
+    workload = await host.manage("web.socket")
+    workload.rescoped(edited(needs_fencing=True))
+    if is_running:
+        await start(workload, 100)
+    workload.rescoped(edited(needs_fencing=False))
+    assert workload.units[0].disk == is_running

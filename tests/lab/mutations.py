@@ -90,7 +90,7 @@ from totemd.ha.core.lifecycle.waits import StopWait
 from totemd.ha.core.node.daemon_restart import DaemonRestart
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.node.shutdown import Shutdown as RunnerShutdown
-from totemd.ha.core.placing.risks import Risks, _hazards_of
+from totemd.ha.core.placing.risks import required_proof, why_time_is_no_proof
 from totemd.ha.core.placing.suspension import kept_by_owner
 from totemd.ha.core.power.fencing import Fencer
 from totemd.ha.core.power.switching import joint_answer
@@ -1585,23 +1585,23 @@ MUTATIONS = (
     ),
     _ownership(
         "a payload that escapes its unit is taken over (OWN-14)",
-        Risks.forbid_timed_takeover,
-        "self.escapes or ",
-        "",
+        why_time_is_no_proof,
+        "if unit.escapes",
+        "if False",
         "escapes",
     ),
     _ownership(
-        "a disk without fencing is taken over (OWN-28)",
-        Risks.forbid_timed_takeover,
-        " or self.unfenced_disk",
-        "",
+        "a disk without fencing is taken over (OWN-14)",
+        required_proof,
+        "if unaccepted",
+        "if False",
         "unfenced",
     ),
     _ownership(
         "a disk is taken over by time (OWN-22)",
-        Risks.forbid_timed_takeover,
-        " or self.needs_power_off",
-        "",
+        required_proof,
+        " and not has_watchdog",
+        " and False",
         "fence-failed",
     ),
     _ownership(
@@ -1631,7 +1631,13 @@ MUTATIONS = (
     _ownership(
         "a failed agent allows the takeover (OWN-25)", Fencer._call, "power is Power.OFF", "True", "fence-failed"
     ),
-    _ownership("a guest is taken over by time (OWN-22)", _hazards_of, "yield Hazard.GUEST", "pass", "fence-second"),
+    _ownership(
+        "a guest is taken over by time (OWN-22)",
+        why_time_is_no_proof,
+        "payload is Payload.GUEST",
+        "False",
+        "fence-second",
+    ),
     _ownership("one of two devices confirms (OWN-29)", joint_answer, "len(set(answers)) == 1", "True", "fence-second"),
     _ownership(
         "a reboot ends the blame (OWN-30)", kept_by_owner, " or is_host_lost", "", "costly", "a service costs one host"

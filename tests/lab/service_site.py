@@ -48,20 +48,18 @@ from totemd_lab.loopback import managed_cluster, retry_until
 
 WARNINGS = {
     "lingers": Caveat("kill-mode:nginx.service", "the unit leaves processes behind"),
-    "escapes": Caveat("escapes:nginx.service", "the payload escapes"),
 }
 
 
 def assessment(faults, resources, payloads=()):
-    """Return what a host finds, given its faults: missing, harms, active, payload, lookalike, and those in WARNINGS."""
+    """Return what a host finds, given its faults, which are the words below and those in WARNINGS."""
     members = (ManagedUnit(f"member-{unit}", f"part of {unit}") for unit in resources.units)
     disks = tuple(unit for unit in resources.units if unit.endswith("disk.mount"))
-    unfenced = (Caveat(f"mount:{unit}", f"{unit} is a mount") for unit in disks)
     return Assessment(
         problem="the unit is not installed" if "missing" in faults else "",
         objections=("ssh would stop\x1b",) if "harms" in faults else (),
-        hazards=("the payload escapes",) if "escapes" in faults else (),
-        warnings=(*(caveat for fault, caveat in WARNINGS.items() if fault in faults), *unfenced),
+        hazards=("the disk is another service's",) if "unsafe" in faults else (),
+        warnings=tuple(caveat for fault, caveat in WARNINGS.items() if fault in faults),
         units=(
             *(ManagedUnit(unit, disk=unit in disks, escapes="escapes" in faults) for unit in resources.units),
             *members,

@@ -329,7 +329,7 @@ def test_services_are_managed_and_monitored(cluster, api):
             ("PATCH", "", {"check_failures": 5}),
             ("PATCH", "", {"payloads": ["docker:web"]}),
             ("POST", "/restart", None),
-            ("POST", "/acknowledge", None),
+            ("POST", "/acknowledge", {"ids": ["kill-mode:nginx.service"]}),
             ("POST", "/acknowledge", {"undo": True}),
             ("PUT", "/maintenance", None),
             ("DELETE", "/maintenance", None),

@@ -394,9 +394,9 @@ def test_a_put_keeps_the_followed_check_and_the_services_to_stay_apart_from(clus
 
 def test_a_put_of_a_disk_needs_an_acknowledgement_to_fail_over_and_gets_its_defaults(cluster):
     api, path, body = cluster.api, "/services/db", {"units": ["disk.mount"]}
-    assert "unfenced-disk" in str(api("PUT", path, body).body["warnings"])
+    assert "unfenced:disk.mount" in str(api("PUT", path, body).body["warnings"])
     assert not api("PUT", path, api("GET", path).body).body["changed"]
-    api("PUT", f"{path}?acknowledge=unfenced-disk", body | {"grace_s": 60, "after": ["web"]})
+    api("PUT", f"{path}?acknowledge=unfenced:disk.mount", body | {"grace_s": 60, "after": ["web"]})
     try:
         assert [api("PUT", path, body).body["changed"] for _ in range(2)] == [True, False]
         found = api("GET", path).body["definition"]

@@ -19,11 +19,9 @@ from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.admin.requests import find_service
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
-from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
 from totemd.ha.forecast.memory import overcommitted_now
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.forecast.results import Event, Forecast
-from totemd.ha.forecast.takeover import about_unfenced
 from totemd.ha.host_files import hold_path
 from totemd.ha.settings import BY_KEY, Kind, Settings, canonical
 from totemd.ha.status import Overview, View, by_text, failure_logs
@@ -219,8 +217,8 @@ def risk_ids(acknowledge: str | None) -> tuple[str, ...]:
     """Split the argument `acknowledge`. Raise CommandError if a part cannot be the id of a warning."""
     ids = tuple(word.strip() for word in acknowledge.split(",")) if acknowledge else ()
     for one in ids:
-        if one != UNFENCED_DISK and not re.fullmatch(r"[a-z-]{1,40}:[!-~]{1,255}", one):
-            raise CommandError(f"--acknowledge takes the id of a warning, as KIND:SUBJECT, not {one!r}", "invalid")
+        if not re.fullmatch(r"[a-z-]{1,40}:[!-~]{1,255}", one):
+            raise CommandError(f"--acknowledge takes the id of a warning, like unfenced:UNIT, not {one!r}", "invalid")
     return ids
 
 
@@ -332,10 +330,9 @@ def final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
         yield f"the followed check of {name} passes on no node, so none holds its addresses yet"
     # Without the wait, the nodes have yet to say whether they can run it.
     expected = obstacle_without(view, service.nodeid, allow or view.members)
-    if service.definition and view.has_unfenced_disk(service.definition):
-        where = " from a node without a fence device," if service.definition.fenceable_among(view.fenceable) else ""
-        yield f"no automatic takeover{where} because {about_unfenced(name, service.definition)}"
-    elif cause := service.no_takeover if waited else expected and expected.text:
+    cause = service.no_takeover if waited else expected and expected.text
+    # A warning above may have said so.
+    if cause and not any(cause == warning.text for node in allowed for warning in node.warnings):
         yield f"no automatic takeover because {cause}"
 
 
@@ -419,8 +416,8 @@ def cancel_move(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceC
 
 @operation(
     _declare(
-        "Accept the warnings",
-        "service acknowledge NAME",
+        "Accept warnings",
+        "service acknowledge NAME ID",
         "POST /services/{name}/acknowledge",
         "a change of the accepted warnings of service {name}",
     )
@@ -428,7 +425,7 @@ def cancel_move(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceC
 def acknowledge_warnings(session: Session, name: Name, ids: tuple[str, ...] = (), undo: bool = False) -> ServiceChange:
     """Accept a service's warnings, so that they no longer affect the cluster's health.
 
-    Without `ids`, all current ones are accepted. `undo` takes the acknowledgement back.
+    `ids` names them. `undo` takes their acknowledgement back, or without `ids` all of them.
     """
     return _finish(session, session.services.acknowledge(name, ids, undo=undo), 0, [name])
 

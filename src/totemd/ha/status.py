@@ -9,7 +9,7 @@ from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.contradictions import idle_setting
-from totemd.ha.core.model.definitions import Definition, Fencing
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.job_runs import latest_runs
 from totemd.ha.core.model.observation import (
     Ability,
@@ -24,14 +24,14 @@ from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.layout import Destination, partners_of
 from totemd.ha.core.placing.plan import destinations
 from totemd.ha.core.placing.reasons import in_retrospect
-from totemd.ha.core.placing.risks import risks_on
+from totemd.ha.core.placing.risks import Machine, Proof, is_accepted, required_proof, unfenced_units, warning_about
 from totemd.ha.core.placing.suspension import why_no_reset, why_spared, why_suspended
 from totemd.ha.core.power.switching import why_no_switch
 from totemd.ha.forecast.cluster import Cluster
 from totemd.ha.forecast.memory import overcommitted_now, shortage_in
 from totemd.ha.forecast.prediction import forecast, obstacle_without
 from totemd.ha.forecast.results import Event, Fate, Forecast, MemoryShortage, Obstacle, Overcommitment, ServiceForecast
-from totemd.ha.forecast.takeover import ESCAPING, RETURNING, UNFENCED_CAUSE, why_not_freed
+from totemd.ha.forecast.takeover import why_no_proof, why_not_freed
 from totemd.ha.logs import decode_log, log_path
 from totemd.ids import NodeId
 from totemd.naming import NAMES_MAX, abbreviated, join_texts, phrase
@@ -342,14 +342,9 @@ class View(Cluster):
         definition = self.snapshot.definitions[name]
         if nodeid not in (definition.allow or [node.nodeid for node in self.nodes]):
             return False
-        if definition.terms.watchdog_s or definition.fencing != Fencing.AUTO:
-            return definition.fencing == Fencing.POWER
-        return any(one[name].power_fenced for one in self.snapshot.fitness.values() if name in one)
-
-    def why_no_power_off(self, name: str, definition: Definition, nodeid: NodeId, units: Sequence[ManagedUnit]) -> str:
-        """Return why a node cannot be powered off, if a takeover of these `units` would need that; or ""."""
-        risks = risks_on(nodeid, definition, units, self.snapshot.fence_devices)
-        return self.why_unfenceable(name, nodeid) if risks.needs_power_off else ""
+        # A node may have yet to examine the service.
+        units = self.units_on(name, nodeid) or [unit for one in self.snapshot.reports_on(name) for unit in one.units]
+        return required_proof(definition, units, self.machine(nodeid)) is Proof.POWER_OFF
 
     def _fencing(self, name: str, found: OwnerRecord) -> str:
         """Say how far the fencing of a blocked or lost owner is; empty if none is to be expected."""
@@ -511,7 +506,8 @@ class View(Cluster):
         model_report: Fitness | None = None
         for nodeid in sorted(self.labels):
             report = placement.sightings.fitness[nodeid] if nodeid in standbys else None
-            if model is not None and (report is model_report or report == model_report):
+            is_alike = model is not None and self.machine(nodeid) == self.machine(model.nodeid)
+            if model is not None and is_alike and (report is model_report or report == model_report):
                 yield replace(model, nodeid=nodeid, name=self.node_name(nodeid))
                 continue
             row = self._examine_node(name, definition, nodeid)
@@ -542,6 +538,8 @@ class View(Cluster):
         if dormant := placement.sightings.dormant.get(nodeid):
             reported.append(dormancy_warning(nodeid, dormant))
         conditions = shown_conditions(reported, definition.acknowledged, cause)
+        if placement.eligibility.is_allowed(nodeid) and report.name:
+            conditions += shown_unfenced(name, definition, report.units, self.machine(nodeid))
         warnings = tuple(ServiceWarning(one.id, one.text, one.acknowledged) for one in conditions if one.is_warning)
         texts = [one.text for one in warnings if not one.acknowledged]
         has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
@@ -690,14 +688,10 @@ class View(Cluster):
                 cause = f"{owner} was lost during maintenance, and might still run the service"
             elif found.owner.instance == RESERVED:
                 cause = f"the units were running on {owner} when the service was added"
-            elif found.may_return:
-                cause = RETURNING
+            elif no_proof := why_no_proof(self, name, found):
+                cause = no_proof
             elif found.power_fenced:
                 cause = self.why_unfenceable(name, found.owner.nodeid) or f"nothing has confirmed that {owner} is off"
-            elif found.escapes:
-                cause = ESCAPING
-            elif found.unfenced_disk:
-                cause = UNFENCED_CAUSE
             return State.LOST, (
                 f"{gone}, and there is no automatic takeover because {cause}; "
                 f"if {owner} is powered off, run `totemctl service takeover {name}`"
@@ -742,6 +736,17 @@ def shown_conditions(
         )
         shown.append(row)
     return tuple(shown)
+
+
+def shown_unfenced(
+    name: str, definition: Definition, units: Collection[ManagedUnit], machine: Machine
+) -> tuple[NodeCondition, ...]:
+    """Return a node's warnings about fencing. They follow from its units, so a node of release 0.6 has them too."""
+    warnings = {
+        unit: warning_about(unit, name, definition, machine) for unit in unfenced_units(definition, units, machine)
+    }
+    accepted = [printable(one.id) for unit, one in warnings.items() if is_accepted(unit, definition, machine)]
+    return shown_conditions(warnings.values(), accepted)
 
 
 def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[ServiceWarning, ...]:

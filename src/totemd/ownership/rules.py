@@ -163,7 +163,7 @@ class OwnerRecord:
     """The last revision of the definition for which the wait for the other nodes' reports was over."""
     boot_id: str = ""
     escapes: bool = False
-    """Whether the mode is manual because killing the service's units might not end its payload."""
+    """Whether the mode is manual because a unit lacks fencing (OWN-14)."""
     ran_on: NodeId = 0
     """The node on which the service last ran. It returns there if its start on the next one fails."""
     failbacks: int = 0
@@ -175,7 +175,7 @@ class OwnerRecord:
     """The runner that intends to power the owner off, within `fencer_s` of writing this (OWN-24)."""
     fencer_s: float = 0.0
     unfenced_disk: bool = False
-    """Whether the mode is manual because nothing would keep the owner from writing to a disk (OWN-28)."""
+    """Stands for `escapes` in a record of release 0.6. Only `migrations` reads it."""
     blame: Blame = Blame()
     may_return: bool = False
     """Whether the owner's next boot would start the payload, so that even fencing frees nothing (OWN-14)."""

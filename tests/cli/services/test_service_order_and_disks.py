@@ -1,19 +1,20 @@
 """The commands for services that start after others, or that have a disk."""
 
+import re
+
 import pytest
 
 from totemd.client import open_files
 from totemd.documents import decode, encode
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.forecast.takeover import UNFENCED_CAUSE, about_unfenced
-from totemd.ha.settings import BLANK
 from totemd.ownership.rules import OwnerRecord
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long, pytest.mark.slow]
 
-ACCEPT = "--acknowledge unfenced-disk"
+ACCEPT = "--acknowledge unfenced:disk.mount"
+UNFENCED_CAUSE = "disk.mount has a disk that two hosts can write"
 
 
 def add_chain(site):
@@ -80,8 +81,7 @@ def wait_for_takeover(site, *, automatic):
 def test_an_unfenced_disk_runs_and_moves_but_is_not_taken_over_and_the_advice_works(site):
     add = "service add db --unit disk.mount --prefer hake"
     assert UNFENCED_CAUSE in site.ctl(f"{add} --dry-run").out
-    advice = about_unfenced("db", BLANK)
-    assert advice in site.ctl(f"{add} --no-wait").err
+    advice = re.search(rf"{UNFENCED_CAUSE}.*`", site.ctl(f"{add} --no-wait").err)[0]
     assert not site.changes(add)
     site.changes("service move db ling")
     for command in ("service status db", "health"):
@@ -102,7 +102,7 @@ def test_an_unfenced_disk_runs_and_moves_but_is_not_taken_over_and_the_advice_wo
 def test_each_new_disk_needs_a_watchdog_or_an_acknowledgement_to_fail_over(site):
     add = "service add db --unit disk.mount"
     done = site.ctl(f"{add} {ACCEPT}")
-    assert ("Failover: starts 20.9 s" in done.out, "[mount:" in done.err, times(site)) == (True, False, (10, 10))
+    assert ("Failover: starts 20.9 s" in done.out, "[unfenced:" in done.err, times(site)) == (True, False, (10, 10))
     assert not site.changes(f"{add} {ACCEPT}")
     assert not site.changes(f"{add} --replace")
     more = "service set db --unit disk.mount --unit b-disk.mount"
@@ -111,7 +111,8 @@ def test_each_new_disk_needs_a_watchdog_or_an_acknowledgement_to_fail_over(site)
     site.changes(f"{more} --watchdog 5")
     assert times(site) == (10, 4)
     assert UNFENCED_CAUSE in site.ctl("service set db --clear watchdog").err
-    site.changes(f"service set db --clear watchdog --clear stop-timeout {ACCEPT}")
+    site.changes("service set db --clear watchdog --clear stop-timeout --acknowledge unfenced:b-disk.mount")
+    wait_for_takeover(site, automatic=True)
     assert times(site) == (10, 10)
 
 
@@ -121,26 +122,26 @@ def test_a_guest_gets_the_longer_defaults_and_a_stored_service_keeps_its_own(sit
         assert times(site, kind) == (10, 2)
     with open_files(site.tope.store.socket) as files:
         files.put(f"{DEFINITIONS}/db", encode(Definition(Resources(("disk.mount",)))))
-    retry_until("the warning", lambda: "disk.mount is a mount" in site.ctl("health", None).out)
+    retry_until("the warning", lambda: "disk.mount has a disk" in site.ctl("health", None).out)
     assert not site.changes("service add db --unit disk.mount")
     site.changes("service set db --unit disk.mount --unit db")
     assert times(site) == (3, 2)
-    wait_for_takeover(site, automatic=True)
-    assert "[mount:disk.mount, acknowledged]" in site.ctl("service acknowledge db unfenced-disk").out
+    wait_for_takeover(site, automatic=False)
+    assert "[unfenced:disk.mount, acknowledged]" in site.ctl("service acknowledge db unfenced:disk.mount").out
     site.changes("service set db --clear grace --clear stop-timeout")
     assert times(site) == (10, 10)
     for watchdog in (6, 4):
         site.changes(f"service set db --watchdog {watchdog}")
         assert times(site) == (10, watchdog - 1)
-    assert site.changes("service acknowledge db unfenced-disk --undo")
+    assert site.changes("service acknowledge db unfenced:disk.mount --undo")
     assert UNFENCED_CAUSE in site.ctl("service set db --clear watchdog").err
 
 
-def test_a_mount_that_no_allowed_node_has_examined_counts_as_a_disk(site):
+def test_a_mount_that_no_allowed_node_has_examined_gets_the_times_of_a_disk(site):
     site.hake.faults.add("buggy")
     add = "service add db --unit a.mount --force --no-wait"
     assert site.changes(f"{add} --dry-run")
-    assert UNFENCED_CAUSE in site.ctl(f"{add} --allow hake").err
+    assert site.changes(f"{add} --allow hake")
     assert times(site) == (10, 10)
 
 

@@ -57,8 +57,8 @@ def failover_concerns(site):
         *slow(
             ("missing", "hake,ling", ""),
             ("harms", "ling", "on hake: ssh would stop"),
-            ("escapes", "hake,ling", "on hake: the payload escapes"),
-            ("escapes", "ling", ""),
+            ("unsafe", "hake,ling", "on hake: the disk is another"),
+            ("unsafe", "ling", ""),
             ("buggy", "hake", "could not be examined: a bug"),
         ),
     ],
@@ -210,18 +210,17 @@ def test_maintenance_of_one_service_leaves_the_others_alone(site):
 @pytest.mark.slow
 def test_acknowledged_warnings_are_shown_but_healthy(site):
     site.hake.faults.update(("lingers", "escapes"))
-    added = site.ctl(f"{ADD} --force").err
-    assert added.count("[kill-mode:nginx.service]") == added.count("[escapes:nginx.service]") == 1
-    assert "no automatic takeover because the service's payload" in added
-    assert "name the warnings" in site.ctl("service acknowledge web", 1).err
-    site.changes("service acknowledge web escapes:nginx.service")
+    added = site.ctl(ADD).err
+    assert added.count("[kill-mode:nginx.service]") == added.count("[unfenced:nginx.service]") == 1
+    assert "kill-mode:nginx.service, unfenced:nginx.service" in site.ctl("service acknowledge web", 1).err
+    site.changes("service acknowledge web unfenced:nginx.service")
     assert "leaves processes behind" in failover_concerns(site)[0]
-    assert [site.changes("service acknowledge web") for _ in range(2)] == [True, False]
+    assert [site.changes("service acknowledge web kill-mode:nginx.service") for _ in range(2)] == [True, False]
     retry_until("health is OK", lambda: not failover_concerns(site))
     assert not site.changes(ADD)
     assert "[kill-mode:nginx.service, acknowledged]" in site.ctl("service status web").out
     site.changes("service acknowledge web --undo")
-    site.wait_for("payload runs outside")
+    site.wait_for("has work outside")
     assert failover_concerns(site)
     site.hake.halt()
     site.wait_for("sure to stop it; if hake is powered off")

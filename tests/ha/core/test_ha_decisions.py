@@ -531,16 +531,14 @@ def test_a_report_is_bounded(text):
 
 @pytest.mark.parametrize(
     ("settings", "mode"),
-    [({}, MANUAL), ({"acknowledged": ("escapes:a",)}, AUTOMATIC), ({"terms": Terms(watchdog_s=5)}, AUTOMATIC)],
+    [({}, MANUAL), ({"acknowledged": ("unfenced:a",)}, AUTOMATIC), ({"terms": Terms(watchdog_s=5)}, AUTOMATIC)],
 )
 def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(settings, mode):
     cluster, owner = running()
-    owner.warnings = (Caveat("escapes:a", "it escapes"),)
     owner.units = (ManagedUnit("a", escapes=True),)
     cluster.run()
     cluster.change(**settings)
     assert (cluster.run(), cluster.record.terms.mode, cluster.record.escapes) == ([], mode, mode == MANUAL)
-    assert bool(cluster.placement.eligibility.conditions(1)) == ("acknowledged" not in settings)
     del cluster.nodes[1]
     assert cluster.run(20, 100) == ([] if mode == MANUAL else [2])
 

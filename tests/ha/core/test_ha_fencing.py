@@ -18,11 +18,12 @@ from totemd.record import replace
 
 TIMEOUT_S = 20.0
 UNITS = {
-    "mount": ManagedUnit("srv.mount"),
+    "mount": ManagedUnit("srv.mount", disk=True),
     "escapes": ManagedUnit("a", escapes=True),
     "unguarded": ManagedUnit("a", escapes=True, may_return=True),
     "stop-command": ManagedUnit("a", needs_stop_command=True),
 }
+ACCEPTED = {"acknowledged": ("unfenced:srv.mount",)}
 
 
 class Server(Node):
@@ -73,7 +74,6 @@ class Site(RunnerWorld):
         if warning:
             for node in self.nodes.values():
                 for workload in node.workloads.values():
-                    workload.warnings = (Caveat(warning, "text"),)
                     workload.units = (UNITS[warning.partition(":")[0]],)
         assert self.run(2, 8) == [1] * count
 
@@ -100,7 +100,6 @@ class Site(RunnerWorld):
 def test_one_confirmed_poweroff_frees_all_services(warning, grace_s):
     site = Site(3, warning, terms=Terms(grace_s, 2))
     assert site.record.terms.mode == MANUAL
-    assert site.snapshot.fitness[1]["web"].warnings == ()
     site.owner.leave()
     site.assert_nothing_happens(grace_s + 2)
     assert site.run(10) == []
@@ -109,7 +108,10 @@ def test_one_confirmed_poweroff_frees_all_services(warning, grace_s):
     assert site.calls == [(2, 1)]
 
 
-@pytest.mark.parametrize("settings", [{"warning": ""}, {"terms": Terms(1, 1, 2)}, {"devices": ()}, {"fencing": "none"}])
+@pytest.mark.parametrize(
+    "settings",
+    [{"warning": ""}, {"terms": Terms(1, 1, 2)}, {"devices": (), **ACCEPTED}, {"fencing": "none", **ACCEPTED}],
+)
 def test_other_services_are_taken_over_by_time(settings):
     site = Site(**settings)
     assert site.record.terms.mode == AUTOMATIC
@@ -199,11 +201,11 @@ def test_a_poweroff_for_another_service_does_not_free_a_payload_that_returns_at_
     assert site.calls == [(2, 1)]
 
 
-def test_a_node_without_a_device_keeps_its_warning_and_its_disk():
+def test_a_node_without_a_device_keeps_its_disk():
     site = Site(devices=(2, 3))
     site.owner.leave()
     site.assert_nothing_happens(100)
-    assert any(one.is_warning for one in site.snapshot.fitness[1]["web"].conditions)
+    assert (site.record.escapes, site.record.power_fenced) == (True, False)
 
 
 @pytest.mark.parametrize("case", ["maintenance", "one in maintenance", "overlap", "no successor", "old runner"])
@@ -389,7 +391,6 @@ def test_a_stored_agent_that_switches_nothing_frees_nothing():
     site.run(5)
     site.owner.leave()
     site.assert_nothing_happens(200)
-    assert any(one.is_warning for one in site.snapshot.fitness[1]["web"].conditions)
     assert site.reported().lies
     assert "does not switch power" in site.reported().holdup
 

@@ -9,7 +9,7 @@ from totemd import __version__
 from totemd.client._decoding import decode
 from totemd.client.records import Node, Status
 from totemd.ha.core.model.conditions import Condition, Effect
-from totemd.ha.core.model.definitions import FenceDevice, Fencing, Policy
+from totemd.ha.core.model.definitions import FenceDevice, Fencing, Policy, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES
 from totemd.ha.core.model.reports import DeviceReport
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK
@@ -69,11 +69,10 @@ def one_service(nodes=3, **settings):
         ({"terms": BY_HAND}, "yet to promise", "yet to promise", ""),
         ({"terms": BY_HAND, "state": "blocked"}, "to stop the service", "to stop the service", ""),
         ({"terms": Terms(mode=FROZEN)}, "yet to end", "yet to end", ""),
-        ({"terms": BY_HAND, "escapes": True}, takeover.ESCAPING, takeover.ESCAPING, ""),
-        ({"terms": BY_HAND, "may_return": True}, takeover.RETURNING, takeover.RETURNING, takeover.RETURNING),
-        ({"terms": BY_HAND, "unfenced_disk": True}, "yet to apply", "yet to apply", ""),
+        ({"terms": BY_HAND, "escapes": True}, "outlast a kill", "outlast a kill", ""),
+        ({"terms": BY_HAND, "may_return": True}, "outlast a kill", "outlast a kill", "outlast a kill"),
+        ({"terms": BY_HAND, "unfenced_disk": True}, "outlast a kill", "outlast a kill", ""),
         ({"terms": BY_HAND, "power_fenced": True}, "has no device", "", ""),
-        ({"terms": BY_HAND, "power_fenced": True, "unfenced_disk": True}, "has no device", "yet to apply", ""),
     ],
 )
 def test_what_leaves_a_service_to_the_administrator(held, without_device, with_device, once_off):
@@ -88,16 +87,15 @@ def test_what_leaves_a_service_to_the_administrator(held, without_device, with_d
     assert takeover.why_not_freed(files.view(quorum_overlap="two_node"), "a", is_off=True) == "two_node"
 
 
-def test_a_disk_needs_the_device_of_its_owner_or_else_of_each_allowed_node():
-    for owner, allow, devices, fencing in product((0, 1), ((), (1, 2)), ((), (1,), (1, 2), (2, 3)), Fencing):
+def test_a_disk_without_an_owner_needs_the_device_of_each_allowed_node():
+    for allow, devices, fencing in product(((), (1, 2)), ((), (1,), (1, 2), (2, 3)), Fencing):
         files = Files(0, 0, 0)
-        files.add("a", on=owner, allow=allow, fencing=fencing.value, disks_to_fence=("srv.mount",))
+        files.add("a", allow=allow, fencing=fencing.value)
         files.equip(*devices)
-        needed = {owner} if owner else set(allow or (1, 2, 3))
-        is_safe = fencing is Fencing.POWER or (fencing is Fencing.AUTO and needed <= set(devices))
-        cause = takeover.why_not_freed(files.view(), "a")
-        assert cause.startswith(takeover.UNFENCED_CAUSE) == (not is_safe) == bool(cause)
-        assert ("--fencing auto" in cause) == (fencing is Fencing.NONE)
+        definition = replace(files.view().snapshot.definitions["a"], resources=Resources(("ha-lvm@a.service",)))
+        is_safe = fencing is Fencing.POWER or (fencing is Fencing.AUTO and set(allow or (1, 2, 3)) <= set(devices))
+        cause = takeover.why_not_freed(files.view().with_definitions({"a": definition}), "a")
+        assert cause.startswith("ha-lvm@a.service has a disk") == (not is_safe) == bool(cause)
 
 
 def test_a_device_counts_unless_all_who_test_it_fail_or_one_has_caught_it_lying():

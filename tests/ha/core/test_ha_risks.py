@@ -1,74 +1,166 @@
-"""Which services may be taken over by time (OWN-14, OWN-22, OWN-28)."""
+"""What a standby needs before it takes a service from a lost owner (OWN-14, OWN-22)."""
 
-from itertools import product
+from itertools import permutations, product
 
 import pytest
 from test_ha_decisions import running
 
-from totemd.documents import decode, encode
+from totemd.documents import encode
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, Resources
 from totemd.ha.core.model.paths import FENCE_DEVICES, POLICY
 from totemd.ha.core.model.reports import ManagedUnit
-from totemd.ha.core.placing.risks import Risks, risks_on
-from totemd.ownership.rules import AUTOMATIC, MANUAL, UNFENCED, Terms
+from totemd.ha.core.node.runner import Runner
+from totemd.ha.core.placing.risks import Machine, Proof, required_proof, why_unfenced
+from totemd.ownership.rules import AUTOMATIC, MANUAL, Terms
 from totemd.ownership.states import State
 
-DISK = {"disks_to_fence": ("a.mount",), "terms": Terms(mode=UNFENCED)}
-UNITS = Resources(("a.service",))
+PLAIN = ManagedUnit("a.service")
+DISK = ManagedUnit("a.mount", disk=True)
+OTHER_DISK = ManagedUnit("b.mount", disk=True)
+UNDONE = ManagedUnit("b.service", needs_stop_command=True)
+ESCAPING = ManagedUnit("b.service", escapes=True, outside_work="it is started with su")
+UNNAMED = ManagedUnit("b.service", escapes=True, may_return=True)
+WATCHDOG = Terms(watchdog_s=5)
+
+
+def defined(*units, **settings):
+    return Definition(Resources(units or ("a.service",)), **settings)
 
 
 @pytest.mark.parametrize(
-    ("kind", "unit"),
+    ("unit", "reason", "may_have_disk"),
     [
-        ("escapes", ManagedUnit("a", escapes=True)),
-        ("escapes", ManagedUnit("ha-ocf@a.service")),
-        ("mount", ManagedUnit("a.mount")),
-        ("mount", ManagedUnit("ha-lvm@a.service", needs_stop_command=True)),
-        ("stop-command", ManagedUnit("a", needs_stop_command=True)),
-        *(("guest", ManagedUnit(f"ha-{kind}@a.service")) for kind in ("qemu", "nspawn", "podman")),
-        ("harmless", ManagedUnit("a")),
-        ("mount", None),
+        (DISK, "a.mount has a disk", True),
+        (UNDONE, "only its stop command ends b.service", True),
+        (ESCAPING, "(it is started with su)", False),
+        (ManagedUnit("b.service", escapes=True), "(another program runs its payload)", False),
+        (ManagedUnit("ha-ocf@b.service"), "its agent", True),
+        (ManagedUnit("ha-lvm@b.service"), "has a disk", True),
+        (ManagedUnit("ha-qemu@b.service"), "is a guest", True),
+        (ManagedUnit("ha-nspawn@b.service"), "is a guest", True),
     ],
 )
-def test_the_risks_follow_from_the_settings_the_units_and_the_devices(kind, unit):
-    is_listed = unit is None
-    warning = f"{kind}:{'a' if is_listed else unit.name}"
-    cases = product((0, 5), (warning, "mount:other"), ((), (1,), (2,), (1, 2)), ("auto", "power", "none"))
-    for watchdog_s, accepted, stored, fencing in cases:
-        settings = {"acknowledged": (accepted,), "disks_to_fence": ("a",) * is_listed, "fencing": fencing}
-        definition = Definition(UNITS, Terms(watchdog_s=watchdog_s), **settings)
-        risks = risks_on(1, definition, [] if is_listed else [unit], stored)
-        devices = () if fencing == "none" else stored
-        is_demanded = fencing == "power"
-        if watchdog_s or kind == "harmless":
-            assert risks == Risks(needs_power_off=is_demanded)
-        elif accepted == warning:
-            assert risks == Risks(needs_power_off=is_demanded or 1 in devices)
+def test_a_unit_that_outlasts_a_kill_needs_fencing_or_its_own_acceptance(unit, reason, may_have_disk):
+    own = f"unfenced:{unit.name}"
+    both = False, True
+    for watchdog_s, accepted, fencing, has_device, is_virtual in product(
+        (0, 5), (own, "unfenced:a.service"), ("auto", "power", "none"), both, both
+    ):
+        definition = defined(terms=Terms(watchdog_s=watchdog_s), acknowledged=(accepted,), fencing=fencing)
+        machine = Machine(has_device, is_virtual)
+        is_paused_with_disk = is_virtual and may_have_disk
+        if fencing == "power":
+            expected = Proof.POWER_OFF
+        elif watchdog_s and not is_paused_with_disk:
+            expected = Proof.TIME
+        elif has_device and fencing == "auto":
+            expected = Proof.POWER_OFF
         else:
-            assert risks == Risks(kind == "escapes", is_demanded or bool(devices), is_listed and 1 not in devices)
-        assert risks.forbid_timed_takeover == (risks != Risks())
+            expected = Proof.TIME if accepted == own else Proof.ADMINISTRATOR
+        for units in permutations((PLAIN, unit)):
+            assert required_proof(definition, units, machine) is expected
+            text = why_unfenced("web", definition, units, machine)
+            assert bool(text) == (expected is Proof.ADMINISTRATOR)
+        if text:
+            assert reason in text
+            assert f"acknowledge web {own}`" in text
+            assert "`totemctl fence set`" in text
+            assert ("--watchdog" in text, "virtual machine" in text) == (not is_paused_with_disk, is_paused_with_disk)
+            assert ("--fencing auto" in text) == (fencing == "none")
 
 
-@pytest.mark.parametrize("cure", [{}, {"acknowledged": ("mount:a.mount",)}, {"terms": Terms(watchdog_s=5)}])
-def test_a_disk_is_taken_over_only_if_it_is_fenced_or_accepted(cure):
-    cluster, _ = running(**DISK)
+@pytest.mark.parametrize("machine", [Machine(), Machine(has_fence_device=True, is_virtual=True)])
+def test_plain_units_are_taken_over_by_time(machine):
+    units = PLAIN, ManagedUnit("tmp.mount"), ManagedUnit("ha-podman@b.service")
+    assert required_proof(defined(), units, machine) is Proof.TIME
+    assert required_proof(defined(fencing="power"), units, machine) is Proof.POWER_OFF
+
+
+def test_a_template_counts_before_the_node_has_examined_it():
+    assert required_proof(defined("a.service", "ha-drbd@r0.service"), (), Machine()) is Proof.ADMINISTRATOR
+
+
+def test_a_virtual_hosts_watchdog_fences_containers_but_not_a_guest_of_libvirt_or_a_disk_beside_them():
+    def proof(payloads, *units):
+        return required_proof(defined(terms=WATCHDOG, payloads=payloads), units, Machine(True, True))
+
+    assert proof(("docker:a", "compose:b"), ESCAPING) is Proof.TIME
+    assert proof(("docker:a", "libvirt:b"), ESCAPING) is Proof.POWER_OFF
+    assert proof(("libvirt:b",), ManagedUnit("ha-podman@c.service")) is Proof.TIME
+    assert proof(("docker:a",), ESCAPING, DISK) is Proof.POWER_OFF
+
+
+@pytest.mark.parametrize("settings", [{}, {"terms": WATCHDOG}, {"fencing": "power"}])
+def test_no_fencing_helps_against_a_payload_without_a_name(settings):
+    for units in permutations((DISK, UNNAMED)):
+        assert required_proof(defined(**settings), units, Machine(True)) is Proof.ADMINISTRATOR_DESPITE_FENCING
+        assert required_proof(defined(), units, Machine()) is Proof.ADMINISTRATOR_DESPITE_FENCING
+    text = why_unfenced("web", defined(**settings), [UNNAMED], Machine(True))
+    assert ("is not named" in text, "--payload" in text, "fence set" in text) == (True, True, False)
+    accepted = defined(acknowledged=("unfenced:b.service",))
+    assert required_proof(accepted, [UNNAMED], Machine()) is Proof.TIME
+
+
+@pytest.mark.parametrize(
+    ("unit", "covering"),
+    [
+        (ManagedUnit("b.service", disk=True), {"mount", "stop-command", "escapes"}),
+        (UNDONE, {"mount", "stop-command", "escapes"}),
+        (ESCAPING, {"mount", "guest", "outside-work", "escapes"}),
+        (UNNAMED, {"escapes"}),
+    ],
+)
+def test_an_acknowledgement_of_release_0_6_covers_only_its_unit_and_its_reason(unit, covering):
+    for kind in ("mount", "stop-command", "escapes", "guest", "outside-work", "unguarded", "kill-mode"):
+        accepted = defined(acknowledged=(f"{kind}:b.service",))
+        assert (required_proof(accepted, [unit], Machine()) is Proof.TIME) == (kind in covering)
+        assert required_proof(accepted, [unit, DISK], Machine()) is not Proof.TIME
+    fenced = defined(terms=WATCHDOG, acknowledged=("unguarded:b.service",))
+    assert required_proof(fenced, [unit], Machine()) is Proof.TIME
+
+
+def with_units(*units, **settings):
+    cluster, owner = running(**settings)
+    for node in cluster.nodes.values():
+        node.units = (PLAIN, *units)
+    assert cluster.run() == []
+    return cluster, owner
+
+
+@pytest.mark.parametrize(
+    ("cure", "is_cured"),
+    [
+        ({}, False),
+        ({"acknowledged": ("unfenced:a.mount",)}, False),
+        ({"acknowledged": ("unfenced:b.mount",)}, False),
+        ({"acknowledged": ("unfenced:a.mount", "unfenced:b.mount")}, True),
+        ({"terms": WATCHDOG}, True),
+    ],
+)
+def test_disks_that_are_found_later_end_the_takeover_until_each_is_fenced_or_accepted(cure, is_cured):
+    cluster, _ = with_units(DISK, OTHER_DISK)
     cluster.change(**cure)
     assert cluster.run() == []
-    assert cluster.record.unfenced_disk == (not cure)
+    assert (cluster.record.escapes, cluster.record.may_return) == (not is_cured, False)
     del cluster.nodes[1]
-    assert cluster.run(1000) == ([2] if cure else [])
+    assert cluster.run(1000) == ([2] if is_cured else [])
 
 
-def test_a_disk_that_the_definition_does_not_list_is_taken_over():
-    cluster, owner = running()
-    owner.units = (ManagedUnit("a.mount", disk=True),)
+def test_only_a_virtual_owner_promises_no_takeover_despite_its_watchdog():
+    cluster, _ = with_units(DISK, terms=WATCHDOG)
+    virtual = cluster.nodes[2]
+    virtual.runner = Runner(virtual.me, virtual, "first", is_virtual=True)
     cluster.run()
-    del cluster.nodes[1]
-    assert cluster.run(10) == [2]
+    assert cluster.record.terms.mode == AUTOMATIC
+    assert [report.is_virtual for _, report in sorted(cluster.snapshot.reports.items())] == [False, True, False]
+    cluster.change(request=1, target=2)
+    assert cluster.run() == [2]
+    del cluster.nodes[2]
+    assert cluster.run(1000) == []
 
 
 def test_an_unfenced_disk_moves_after_every_verified_stop():
-    cluster, _ = running(**DISK)
+    cluster, _ = with_units(DISK)
     cluster.change(request=1, target=3)
     assert cluster.run() == [3]
     cluster.nodes[3].runner.leave()
@@ -78,13 +170,18 @@ def test_an_unfenced_disk_moves_after_every_verified_stop():
     assert cluster.record.terms.mode == MANUAL
 
 
-def test_the_removal_of_the_last_device_allows_no_takeover():
-    cluster, _ = running(disks_to_fence=("a.mount",))
+def with_device(cluster):
     for node in cluster.nodes.values():
         node.call_agent = lambda *_: None
     cluster.put(f"{FENCE_DEVICES}/1", encode(FenceDevice("fence_test", 10)))
     cluster.run()
-    assert (cluster.record.power_fenced, cluster.record.unfenced_disk) == (True, False)
+
+
+def test_the_removal_of_the_last_device_allows_no_takeover():
+    cluster, _ = with_units(DISK)
+    with_device(cluster)
+    assert (cluster.record.power_fenced, cluster.record.escapes) == (True, False)
+    assert [cluster.snapshot.fitness[nodeid]["web"].power_fenced for nodeid in (1, 2)] == [True, False]
     del cluster.files[f"{FENCE_DEVICES}/1"]
     cluster.run()
     del cluster.nodes[1]
@@ -94,7 +191,7 @@ def test_the_removal_of_the_last_device_allows_no_takeover():
 def test_a_new_disk_is_not_mounted_before_the_record_forbids_a_takeover():
     cluster, owner = running()
     put = cluster.put
-    cluster.change(resources=Resources(("a.mount",)), **DISK)
+    cluster.change(resources=Resources(("ha-lvm@a.service",)))
     cluster.put = lambda path, data, if_version: 0 if MANUAL.encode() in data else put(path, data, if_version)
     assert cluster.run(1) == []
     assert owner.state is State.STOPPED
@@ -103,26 +200,21 @@ def test_a_new_disk_is_not_mounted_before_the_record_forbids_a_takeover():
 
 
 def test_a_disk_that_leaves_the_service_counts_until_it_is_unmounted():
-    cluster, owner = running(**DISK)
+    cluster, owner = with_units(DISK)
     owner.is_slow = True
-    cluster.change(resources=Resources(("b.service",)), disks_to_fence=(), terms=Terms())
+    cluster.change(resources=Resources(("b.service",)))
     assert (cluster.run(), cluster.record.terms.mode) == ([], MANUAL)
+    owner.units = ()
     owner.state = State.STOPPED
     assert (cluster.run(), cluster.record.terms.mode) == ([1], AUTOMATIC)
 
 
-def test_only_a_service_with_a_disk_has_the_keys_for_fencing():
-    assert b"fencing" not in encode(Definition(UNITS))
-    assert b"disks_to_fence" not in encode(Definition(UNITS))
-    assert decode(Definition, encode(Definition(UNITS, **DISK))) == Definition(UNITS, **DISK)
-
-
 def test_a_new_runner_claims_what_is_still_active_under_the_stored_terms():
-    cluster, owner = running(**DISK)
+    cluster, owner = with_units(DISK)
     stored = cluster.record.terms
     owner.restart()
     owner.state = State.STRAY
     owner.is_slow = True
-    cluster.change(terms=Terms(watchdog_s=5))
+    cluster.change(terms=WATCHDOG)
     cluster.run(0.1, steps=1)
     assert (cluster.record.owner, cluster.record.terms) == (owner.me, stored)

@@ -92,11 +92,11 @@ def cluster(typed):
     assert not typed.doubled()
 
 
-def test_the_page_leaves_one_copy_of_each_container_and_no_warning(cluster):
+def test_the_page_leaves_one_copy_of_each_container_and_no_open_warning(cluster):
     assert (cluster.hosts_of("web"), cluster.hosts_of("app")) == (["ling"], ["tope"])
     assert cluster.leftovers("hake") == ""
     for service in URLS:
-        assert "arning" not in cluster.ctl(f"service status {service}")
+        assert "To accept a warning" not in cluster.ctl(f"service status {service}")
 
 
 def test_a_standby_does_not_start_a_container_by_hand(cluster):

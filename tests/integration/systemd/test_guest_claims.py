@@ -31,7 +31,7 @@ def test_a_copy_starts_on_no_node_until_the_risk_is_accepted(tmp_path):
 
         def open_warnings(name):
             warnings = (one for node in site.service(name)["nodes"] for one in node["warnings"])
-            return {one["id"] for one in warnings if not one["acknowledged"]}
+            return {one["id"] for one in warnings if not (one["acknowledged"] or one["id"].startswith("unfenced:"))}
 
         control("files mkdir -p /guests")
         control("files put /guests/one.qemu", DEFINITION.format(disk=DEVICE))

@@ -21,7 +21,7 @@ LIVE = "has resumed from its copied memory"
 def booted():
     with ExitStack() as stack:
         hosts = GuestHosts(stack, snapshot(stack), own_mount=True)
-        hosts.add_guest(32, 0.1)
+        hosts.add_guest(32, 0.1, f"--acknowledge unfenced:{UNIT}")
         yield hosts
 
 

@@ -124,7 +124,8 @@ def test_the_example_serves_after_a_move_and_a_power_cut(site):
 def test_both_lines_of_a_program(site, program):
     everywhere, floating = LINES[program]
     unit, port = site.configure(program, floating)
-    with site.service(unit):
+    with site.service(unit) as added:
+        assert "unfenced:" not in added, "a packaged server needs no fencing"
         site.wait("the floating address answers", lambda: site.accepts(IP, port))
         assert not site.accepts(OWN_IP, port)
         site.configure(program, everywhere)

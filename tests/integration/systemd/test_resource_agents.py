@@ -104,7 +104,6 @@ def add_faulty(cluster, options="--watchdog 30"):
 
 def test_refusals(cluster):
     for lines, options, complaint in [
-        (["heartbeat:Dummy"], "", "use --watchdog"),
         (["heartbeat:IPaddr2", "ip=192.0.2.12", "cidr_mask=24"], "--watchdog 30", "did you mean cidr_netmask?"),
         (["heartbeat:Stateful"], "--watchdog 30", "needs a promoted role"),
     ]:

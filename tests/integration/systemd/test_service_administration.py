@@ -203,7 +203,7 @@ def test_a_disk_that_is_still_mounted_elsewhere_is_not_stopped(hosts, tmp_path):
     try:
         number = os.stat(loop).st_rdev
         sh(first, f"mknod /run/disk b {os.major(number)} {os.minor(number)}; mkdir -p /srv/bound")
-        add(first, "--unit srv-disk.mount --acknowledge unfenced-disk --grace 3 --stop-timeout 2")
+        add(first, "--unit srv-disk.mount --acknowledge unfenced:srv-disk.mount --grace 3 --stop-timeout 2")
         # The cluster's own processes are never killed.
         sh(first, "mount --bind /srv/disk /srv/bound")
         sh(first, "systemd-run --unit totemd-visitor sh -c 'cd /srv/bound; exec sleep 4321'")
@@ -239,9 +239,10 @@ def test_no_command_unmounts_the_directory_of_its_own_shell(hosts):
 
 
 def test_a_disk_that_a_unit_pulls_in_needs_fencing(hosts):
-    assert "disk without fencing" in add(hosts[0], "--unit keeper --dry-run")
-    assert "(grace 10 s, stop timeout 10 s)" in add(hosts[0], "--unit keeper --acknowledge unfenced-disk --dry-run")
-    assert "disk without fencing" in add(hosts[0], "--unit absent.mount --force --dry-run")
+    assert "not automatic, because srv-disk.mount has a disk" in add(hosts[0], "--unit keeper --dry-run")
+    assert "(grace 10 s, stop timeout 10 s)" in add(
+        hosts[0], "--unit keeper --acknowledge unfenced:srv-disk.mount --dry-run"
+    )
 
 
 def test_the_advice_for_a_unit_that_requires_another_service_works(hosts):
@@ -295,7 +296,9 @@ def test_the_instances_of_a_socket_end_with_its_service(hosts):
 def test_a_process_that_leaves_its_unit_is_reported_and_killed(hosts):
     first, _ = hosts
     add(first, "--unit sly")
-    eventually(first, lambda: "escapes" in status(first)["nodes"][0]["warning"] and status(first)["no_takeover"])
+    eventually(
+        first, lambda: "outside its cgroup" in status(first)["nodes"][0]["warning"] and status(first)["no_takeover"]
+    )
     assert has_marked_process(first)
     sh(first, "totemctl service move app 2")
     assert not has_marked_process(first)

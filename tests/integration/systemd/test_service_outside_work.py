@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -24,7 +25,7 @@ UNITS = {
 }
 
 
-def test_work_in_tmux_gets_a_warning_and_is_left_alone_while_a_route_gets_none():
+def test_work_in_tmux_needs_fencing_and_gets_no_second_copy_while_a_route_needs_none():
     if not shutil.which("tmux"):
         refuse("needs the package tmux")
     with ExitStack() as stack:
@@ -36,7 +37,7 @@ def test_work_in_tmux_gets_a_warning_and_is_left_alone_while_a_route_gets_none()
 
         def warned():
             status = site.shell("tope", "totemctl service status --json", check=False)
-            return set(re.findall(r"outside-work:(\w+)\.service", status))
+            return set(re.findall(r"unfenced:(\w+)\.service", status))
 
         def workers(host):
             return site.shell(host, "pgrep --exact --full 'sleep 700[12]'", check=False).split()
@@ -48,17 +49,19 @@ def test_work_in_tmux_gets_a_warning_and_is_left_alone_while_a_route_gets_none()
 
         before = workers("hake")
         assert len(before) == 2
-        site.shell("hake", "totemctl service stop window")
-        site.shell("hake", "totemctl service move typed ling")
-        site.wait("the second copy runs", lambda: workers("ling"))
+        assert "typed.service has work outside" in " ".join(site.shell("tope", "totemctl health", check=False).split())
+        for name in ("window", "typed"):
+            site.shell("hake", f"totemctl service move {name} ling --no-wait")
+
+        def held_back():
+            return site.shell("tope", "totemctl service status", check=False).count("has outlasted its stop")
+
+        site.wait("both moves wait", lambda: held_back() >= 2, 30)
+        time.sleep(3)
+        assert (workers("hake"), workers("ling")) == (before, [])
+
+        site.shell("hake", "totemctl service acknowledge typed unfenced:typed.service")
+        site.wait("the accepted copy runs", lambda: len(workers("ling")) == 1, 30)
         assert workers("hake") == before
-        assert warned() == {"window", "typed"}
-
-        def is_unhealthy():
-            return "typed.service" in site.shell("tope", "totemctl health", check=False)
-
-        site.wait("health shows the warning", is_unhealthy, 30)
-        site.shell("hake", "totemctl service acknowledge typed outside-work:typed.service")
-        site.wait("health accepts it", lambda: not is_unhealthy(), 30)
         site.shell("hake", f"kill {' '.join(before)}")
-        site.wait("the warning has ended with the process", lambda: "window" not in warned(), 30)
+        site.wait("the other move ends with the process", lambda: len(workers("ling")) == 2, 30)

@@ -165,6 +165,8 @@ def typed(tmp_path_factory):
                 )
             site.type([step], Step.abridges)
         assert site.counts_on("hake") == ("hake", 1)
+        # These hosts have no fencing.
+        site.shell("hake", f"totemctl service acknowledge vm1 unfenced:{UNIT}")
         site.type(steps(PAGE, "Move it"))
         assert site.counts_on("hake") == ("hake", 1)
         yield site

@@ -11,22 +11,21 @@ from totemd.admin.operation import Declaration, NodeName, Timeout, operation
 from totemd.admin.replica_setup import device_removal
 from totemd.admin.session import Session, find_node
 from totemd.documents import encode
-from totemd.errors import OperatorError
+from totemd.errors import OperatorError, printable
 from totemd.files.reserved import FENCE_SECRETS, SECRET_LABEL
 from totemd.files.trust import private_directory
 from totemd.ha import definitions
 from totemd.ha.core.model.definitions import FenceDevice, Fencing
 from totemd.ha.core.model.paths import FENCE_DEVICES, ROOT
-from totemd.ha.core.placing.risks import risks_on
+from totemd.ha.core.placing.risks import why_unfenced
 from totemd.ha.core.ports import Power
 from totemd.ha.core.power.fence_devices import SAYS_OFF
 from totemd.ha.fencing.agent import SEPARATOR, Agent, agents_in, stored_agents
-from totemd.ha.forecast.takeover import about_unfenced
 from totemd.ha.status import DeviceStatus, View
 from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.naming import in_ranges
-from totemd.record import record
+from totemd.record import record, replace
 from totemd.written import decode_text
 
 DESCRIPTION_BYTES_MAX: Final = 16384
@@ -110,8 +109,6 @@ def set_device(
         summary += " This replaces what it had: for several devices, name all their files in one command."
     if others := sorted({one.nodeid for one in view.nodes} - {nodeid, *view.snapshot.fence_devices}):
         summary += f" Still without a device: {view.label(*others)}."
-        if names := in_ranges(_needing_devices(view, others, nodeid)):
-            session.warn(f"from a node without a device, these services no longer fail over automatically: {names}")
     if nodeid in view.too_old:
         session.warn(f"{view.label(nodeid)} was last seen with an old release: upgrade it, or it is not fenced")
     return DeviceResult(nodeid, summary)
@@ -145,10 +142,11 @@ def remove_device(session: Session, node: NodeName, force: bool = False) -> Devi
         if not view.relies_on_device(name, nodeid):
             continue
         loss = f"{name} has no automatic takeover from {view.label(nodeid)}"
+        machine = replace(view.machine(nodeid), has_fence_device=False)
         if definition.fencing == Fencing.POWER:
             session.warn(f"{loss}, because it has --fencing power")
-        elif definition.needs_fence_device:
-            session.warn(f"{loss}, because {about_unfenced(name, definition)}")
+        elif cause := why_unfenced(name, definition, view.units_on(name, nodeid), machine):
+            session.warn(f"{loss}, because {printable(cause)}")
     return DeviceResult(nodeid, f"{view.label(nodeid)} has no fence device now.")
 
 
@@ -161,17 +159,6 @@ def _warn_about_exposure(session: Session, agents: Sequence[Agent]) -> None:
                 f"while it runs, {agent.name} shows the secret of {' and '.join(agent.exposed)} to all local users "
                 "in the process list, unless /proc is mounted with hidepid"
             )
-
-
-def _needing_devices(view: View, others: Sequence[NodeId], fenced: NodeId) -> list[str]:
-    """Return the services that need a device on one of the `others`, now that the node `fenced` has one."""
-    names = set()
-    for name, definition in view.snapshot.definitions.items():
-        for nodeid in set(others).intersection(definition.allow or others):
-            report = view.snapshot.fitness.get(nodeid, {}).get(name)
-            if risks_on(nodeid, definition, report.units if report else (), [fenced]).needs_power_off:
-                names.add(name)
-    return sorted(names)
 
 
 def _current(session: Session) -> View:

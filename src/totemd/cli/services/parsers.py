@@ -200,10 +200,9 @@ example:
         "acknowledge",
         "accept a service's warnings",
         "Accept warnings about a service, so that they no longer affect `totemctl health`. `totemctl service status` "
-        "still shows them, with their ids in brackets. Accepting an `escapes` warning also allows automatic takeover, "
-        "although the payload may then run on two nodes, so its id must be named. "
-        "Accepting a `mount` warning, by name or not, allows it for a disk without fencing.",
-        "service acknowledge web",
+        "still shows them, with their ids in brackets. Accepting `unfenced:UNIT` also allows an automatic takeover, "
+        "although two nodes may then have that unit at once.",
+        "service acknowledge web kill-mode:web.service",
         must_wait=True,
     )
     move = _add_change_command(
@@ -265,9 +264,9 @@ example:
     for parser in (add, change, start, stop, restart, acknowledge, move, remove, takeover, loss):
         parser.add_argument("name", metavar="NAME", help="the service's name")
     acknowledge.add_argument(
-        "ids", metavar="ID", nargs="*", default=[], help="a warning's id (default: all current warnings)"
+        "ids", metavar="ID", nargs="*", default=[], help="a warning's id; without one, the error lists them"
     )
-    acknowledge.add_argument("--undo", action="store_true", help="take the acknowledgement back")
+    acknowledge.add_argument("--undo", action="store_true", help="take the acknowledgement back; without ID, all")
     move.add_argument(
         "node",
         metavar="NODE",

@@ -155,7 +155,5 @@ def _details(view: View, service: ServiceStatus) -> str:
     rows += [("Warning", f"on {line}") for line in warning_lines(service.nodes)]
     lines = [f"{f'{title}:':<15} {text}" for title, text in rows if text]
     if any(node.warning and node.warnings for node in service.nodes):
-        lines.append(f"To accept the warnings: totemctl service acknowledge {service.name}")
-        if definition and view.has_unfenced_disk(definition):
-            lines.append("That also allows automatic takeover, although the disk has no fencing.")
+        lines.append(f"To accept a warning: totemctl service acknowledge {service.name} ID")
     return "\n  ".join([summary(service), *lines, *failure_logs(service.nodes)])

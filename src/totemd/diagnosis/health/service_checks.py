@@ -37,6 +37,7 @@ from totemd.ha.core.model.warning_kinds import (
     STALLED_DISK,
     STALLED_STANDBY,
     STRAY_COPY,
+    UNFENCED,
     UNLOADABLE_STATE,
     UNOBSERVED,
     UNREACHABLE,
@@ -200,7 +201,7 @@ def _other_warnings(node: NodeFitness) -> str:
     # An outdated disk or a failed trial is the node's problem already.
     known = (*_LACKS, *_PATHS, *_DOUBTS, *_WORK, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED, DORMANT)
     # That kind is out of date once the service runs.
-    others = (one for one in _open_warnings(node) if one.kind not in (*known, UNLOADABLE_STATE))
+    others = (one for one in _open_warnings(node) if one.kind not in (*known, UNFENCED, UNLOADABLE_STATE))
     return "; ".join(one.text for one in others if not (one.harms_clients or one.is_problem))
 
 
@@ -252,6 +253,8 @@ def failover(overview: Overview) -> list[Finding]:
     broken = (one for one in overview.fence_devices if one.problem)
     risks += [found("service_failover.fence_device", (one.nodeid,), text=one.problem, id=one.nodeid) for one in broken]
     risks += map(_overcommitted, overview.overcommitted)
+    # Also during maintenance, in which an upgrade takes place.
+    risks += [finding for service in overview.services for finding in _unfenced(service)]
     if overview.maintenance:
         return [*risks, found("service_failover.maintenance")]
     stopped = {service.name for service in overview.services if service.state == State.STOPPED}
@@ -262,6 +265,21 @@ def failover(overview: Overview) -> list[Finding]:
     ]
     risks += _memory(overview)
     return risks or [passed("nothing prevents the failover of a running service")]
+
+
+def _unfenced(service: ServiceStatus) -> Iterator[Finding]:
+    """Yield the units that prevent an automatic takeover, each once for all nodes."""
+    definition = service.definition
+    # A service that is confined to one node is not meant to fail over.
+    if definition is None or not definition.started or len(definition.allow or service.nodes) < 2:
+        return
+    nodeids: dict[str, list[int]] = {}
+    for node in service.nodes:
+        for warning in _open_warnings(node):
+            if warning.kind == UNFENCED:
+                nodeids.setdefault(warning.text, []).append(node.nodeid)
+    for text, alike in nodeids.items():
+        yield found("service_failover.unfenced", tuple(alike), (), service.name, text=text)
 
 
 def _overcommitted(short: Overcommitment) -> Finding:
@@ -330,6 +348,9 @@ def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) ->
     yield from _path_faults(service, "service_failover")
     if warnings := marked_texts((node, _other_warnings(node)) for node in usable if node.conditions):
         yield found("service_failover.warning", warnings=warnings)
+    # `_unfenced` has said so already.
+    if service.lack == "safety" and any(service.nodeid in finding.nodes for finding in _unfenced(service)):
+        return
     # A service that is confined to one node is not meant to fail over.
     if service.failing_disks:
         yield found("service_failover.disks", service.failing_disks)

@@ -345,6 +345,11 @@ RULES: Final = {
         "totemctl files status",
         follows=("files_disk", "state_disk", "restart"),
     ),
+    "service_failover.unfenced": Rule(
+        "service {service} cannot be taken over safely from {nodes}: {text}",
+        *_DETAILS,
+        manual="services.md#what-needs-fencing",
+    ),
     "service_failover.no_takeover": Rule(_NO_TAKEOVER, *_DETAILS),
     "service_failover.voters": Rule(
         _NO_TAKEOVER,

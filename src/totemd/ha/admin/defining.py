@@ -14,7 +14,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
 from totemd.ha.core.model.migrations import stored_forms
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.core.model.warning_kinds import UNFENCED_DISK, VITAL
+from totemd.ha.core.model.warning_kinds import VITAL
 from totemd.ha.settings import DEFAULTS, Settings
 from totemd.ha.status import View
 from totemd.ids import NodeId
@@ -69,11 +69,9 @@ def submit(
     if proposal.dry_run or needs_inquiry(view.snapshot.definitions.get(name), checked):
         answers = assessed(access, view, Inquiry(name, checked), report)
         view = access.current_view()
-        answers = storage.with_fence_devices(view, checked, answers)
         # After an identical add in parallel, the nodes may have objected to the service itself.
         if (informed := _definition(view, proposal, answers)) is None:
             return Submission(changes=False)
-        informed = storage.with_disks_to_fence(view, name, informed, answers)
         preview = conclude(view, name, informed, answers)
         if not needs_inquiry(view.snapshot.definitions.get(name), checked):
             preview = replace(preview, refusals=())
@@ -128,9 +126,6 @@ def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessm
     new = applied(settings, old, others, stateful=stateful)
     is_same = old in stored_forms(new)
     if ids := set(proposal.acknowledged):
-        if UNFENCED_DISK in ids:
-            ids.remove(UNFENCED_DISK)
-            ids |= storage.mount_warnings(view, name, new, answers)
         new = replace(new, acknowledged=tuple(sorted(ids.union(new.acknowledged))))
     validate(view, name, new)
     if new == old:

@@ -25,8 +25,9 @@ from totemd.ha.admin.settings import (
 )
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.migrations import with_named_mounts
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, VITAL, is_momentary, kind_of
+from totemd.ha.core.model.warning_kinds import VITAL, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import EXCERPT_LINE, written_settings
 from totemd.ha.settings import BLANK, DEFAULTS, SETTINGS, canonical, settings_of
@@ -122,7 +123,7 @@ class FilePlan:
             old = self._stored.get(name)
             stateful = storage.is_stateful(self.view, name, draft, self._answers.get(name, {}))
             new = applied(self._settings(name), old, with_watchdog, stateful=stateful)
-            new = replace(new, acknowledged=self._acknowledged(name, new))
+            new = replace(new, acknowledged=self._acknowledged(name))
             if not same_settings(old, new) or self._resumes(name):
                 changed[name] = new
         return changed
@@ -150,15 +151,12 @@ class FilePlan:
                 del settings[key]
         return settings
 
-    def _acknowledged(self, name: str, new: Definition) -> tuple[str, ...]:
+    def _acknowledged(self, name: str) -> tuple[str, ...]:
         before = self._stored.get(name, BLANK).acknowledged
-        warnings = {*self._services[name].acknowledged, *filter(is_momentary, before)}
+        warnings = with_named_mounts(self._services[name].acknowledged, before)
+        warnings.update(filter(is_momentary, before))
         # These come from --force, and not from the file.
         warnings.update(warning for warning in before if kind_of(warning) == VITAL)
-        if UNFENCED_DISK in warnings:
-            warnings.remove(UNFENCED_DISK)
-            warnings.update(warning for warning in before if kind_of(warning) == MOUNT)
-            warnings.update(storage.mount_warnings(self.view, name, new, self._answers.get(name, {})))
         return tuple(sorted(warnings))
 
     def _future_view(self) -> View:
@@ -197,7 +195,7 @@ class FilePlan:
             raise Refused("invalid", "--interface needs --address")
         for warning in new.acknowledged:
             if ":" not in warning and warning not in old.acknowledged:
-                text = f"--acknowledge takes {UNFENCED_DISK} or an id from `totemctl service status`, not {warning!r}"
+                text = f"--acknowledge takes ids from `totemctl service status`, like unfenced:UNIT, not {warning!r}"
                 raise Refused("invalid", text)
         self._check_not_in_use(old, new)
         for handover in self._handovers[name]:
@@ -262,7 +260,7 @@ class FilePlan:
         if needs_inquiry(old, new) and name not in self._answers:
             # This only counts towards the transaction's size. `unexamined` keeps it from being stored.
             return {path: new}
-        answers = storage.with_fence_devices(view, new, self._answers_after_stops(name))
+        answers = self._answers_after_stops(name)
         new = storage.with_disks_to_fence(view, name, new, answers)
         if needs_inquiry(old, new):
             ordered = replace(new, after=self._awaited(new))

@@ -16,6 +16,7 @@ from totemd.ha.admin.settings import has_new_check
 from totemd.ha.core.model.definitions import QEMU_UNIT
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogInquiry
+from totemd.ha.core.model.migrations import without_former_hazards
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
 from totemd.ha.core.model.warning_kinds import UNSTARTABLE
@@ -154,6 +155,6 @@ def ask_for_log(access: Access, inquiry: LogInquiry) -> Answer:
 
 def _decoded(answer: bytes) -> Assessment:
     try:
-        return decode(Assessment, answer)
+        return without_former_hazards(decode(Assessment, answer))
     except InvalidDocument as error:
         return Assessment(problem=f"its answer is invalid: {error}")

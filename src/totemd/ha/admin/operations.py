@@ -41,19 +41,15 @@ from totemd.ha.admin.requests import (
 )
 from totemd.ha.admin.routes import routes_after_drain
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition, Policy
+from totemd.ha.core.model.migrations import former_ids
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import (
     ADDRESS_TAKEN,
     DORMANT,
     DUPLICATE_MAC,
-    ESCAPES,
-    MOUNT,
     SHARED_DISK,
     STRAY_COPY,
-    UNFENCED_DISK,
-    UNOBSERVED,
-    VITAL,
-    kind_of,
+    UNFENCED,
 )
 from totemd.ha.core.placing.balance import is_movable, rebalance
 from totemd.ha.core.placing.layout import Destination
@@ -307,42 +303,30 @@ class Admin:
         return self._settle(name, decide)
 
     def acknowledge(self, name: str, ids: Collection[str] = (), *, undo: bool = False) -> Operation:
-        """Accept a service's warnings, by default all current ones. With `undo`, take that back."""
+        """Accept the warnings with these ids. With `undo`, take that back; without ids, for all."""
 
         def decide(view: View) -> Writes:
             definition, nodes = _valid_definition(view, name), view.service(name).nodes
-            before, current = set(definition.acknowledged), {one.id for node in nodes for one in node.warnings}
-            if view.has_unfenced_disk(definition):
-                # No node may have reported these yet.
-                current |= definition.disk_warnings
-            # A pin outlasts its node's warning, and is lifted only by name. So is an objection.
-            pins = set(view.placement(name).eligibility.pins)
-            pins.update(one for one in current if kind_of(one) in (VITAL, ADDRESS_TAKEN))
-            current = current | pins if ids else current - pins
-            if ids:
-                # A node that was removed from the cluster has no row.
-                current |= {f"{DORMANT}:{nodeid}" for nodeid in view.placement(name).sightings.dormant}
-                # A refused boot names these before any node has reported them.
-                units = {*definition.resources.units, *(unit.name for node in nodes for unit in node.units)}
-                guests = (match[1] for match in map(QEMU_UNIT.fullmatch, units) if match)
-                foreseen = {f"{kind}:{guest}" for guest in guests for kind in (SHARED_DISK, DUPLICATE_MAC)}
-                # An owner whose new addresses wait has no entry in its node's report.
-                ips = definition.resources.exclusive.difference(definition.resources.units)
-                foreseen.update(f"{ADDRESS_TAKEN}:{ip}" for ip in ips if definition.is_unchecked)
-                current |= foreseen.intersection(ids)
-            mounts = [one for one in current | before if kind_of(one) == MOUNT]
-            named = {each for one in ids for each in (mounts if one == UNFENCED_DISK else [one])}
-            if unknown := sorted(named - current - before):
-                known = ", ".join(sorted(current)) or "none"
+            before = set(definition.acknowledged)
+            current = {one.id for node in nodes for one in node.warnings}
+            current.update(view.placement(name).eligibility.pins)
+            # A node that was removed from the cluster has no row.
+            current |= {f"{DORMANT}:{nodeid}" for nodeid in view.placement(name).sightings.dormant}
+            known = ", ".join(sorted(current)) or "none"
+            if not (ids or undo):
+                raise Refused("invalid", f"name the warnings to accept by their ids; those of {name}: {known}")
+            # A refused boot names these before any node has reported them.
+            units = {*definition.resources.units, *(unit.name for node in nodes for unit in node.units)}
+            guests = (match[1] for match in map(QEMU_UNIT.fullmatch, units) if match)
+            foreseen = {f"{kind}:{guest}" for guest in guests for kind in (SHARED_DISK, DUPLICATE_MAC)}
+            # An owner whose new addresses wait has no entry in its node's report.
+            ips = definition.resources.exclusive.difference(definition.resources.units)
+            foreseen.update(f"{ADDRESS_TAKEN}:{ip}" for ip in ips if definition.is_unchecked)
+            # This risk may be accepted before the fencing is removed.
+            foreseen.update(f"{UNFENCED}:{unit}" for unit in units)
+            if unknown := sorted(set(ids) - current - foreseen - before):
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
-            risky = sorted(one for one in current - before if kind_of(one) in (ESCAPES, UNOBSERVED, DORMANT))
-            if risky and not (ids or undo):
-                raise Refused(
-                    "invalid",
-                    f"accepting {risky[0]} allows automatic takeover although the payload may then run on two nodes: "
-                    f"name the warnings to accept, out of {', '.join(sorted(current - before))}",
-                )
-            after = before.difference(named if ids else before) if undo else before.union(named if ids else current)
+            after = before.difference(ids or before, *map(former_ids, ids)) if undo else before.union(ids)
             if len(after) > SERVICE_ACKNOWLEDGED_MAX:
                 raise Refused("invalid", f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
             if after != before:

@@ -15,15 +15,15 @@ from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
-from totemd.ha.core.placing.risks import risks_on
+from totemd.ha.core.placing.risks import Proof, is_accepted, required_proof, unfenced_units, why_time_is_no_proof
 from totemd.ha.forecast.prediction import obstacle_without
-from totemd.ha.forecast.takeover import ESCAPING, RETURNING, UNFENCED_CAUSE
 from totemd.ha.settings import BLANK
 from totemd.ha.status import (
     NodeFitness,
     ServiceWarning,
     View,
     by_text,
+    shown_unfenced,
     shown_units,
     shown_warnings,
 )
@@ -82,7 +82,9 @@ def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: b
 def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> Preview:
     """Return the effects of giving the service `name` the definition `new`."""
     old, found = view.snapshot.definitions.get(name), view.held(name)
-    nodes = [_on_node(view, new, nodeid, answers.get(nodeid)) for nodeid in sorted(one.nodeid for one in view.nodes)]
+    nodes = [
+        _on_node(view, name, new, nodeid, answers.get(nodeid)) for nodeid in sorted(one.nodeid for one in view.nodes)
+    ]
     able = [node.nodeid for node in nodes if node.allowed and not (node.unchecked or node.problem)]
     adopt = None
     if name not in view.names and not found:
@@ -109,16 +111,15 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         is_banned = new.allow and found.owner.nodeid not in new.allow
         if is_banned or not keeps_running(view, name, old, new):
             refusals.append(f"{name} would stop, and cannot start again without {cause}")
-    failover = _failover(new) + (", by powering it off" if any(one.power_fenced for one in answers.values()) else "")
+    proofs = [required_proof(new, answers[nodeid].units, view.machine(nodeid, answers[nodeid])) for nodeid in able]
+    failover = _failover(new) + (", by powering it off" if Proof.POWER_OFF in proofs else "")
     first = (found.owner.nodeid if found else adopt, *new.prefer)
     owner = next((nodeid for nodeid in first if nodeid in able), None)
     if obstacle := obstacle_without(view, owner, able):
         failover = f"Failover: not automatic, because {obstacle.text}"
     for nodeid in [owner] if owner else able:
-        if cause := _why_no_takeover(view, name, new, nodeid, answers[nodeid].units):
+        if cause := _why_no_takeover(view, name, new, nodeid, answers[nodeid]):
             failover = f"Failover: not automatic, because {cause}"
-    if view.has_unfenced_disk(new, owner):
-        failover = f"Failover: not automatic, because {UNFENCED_CAUSE}"
     failed_check = tuple(_failed_check(new, can_move=len(able) > 1))
     return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover, failed_check, tuple(doubts))
 
@@ -185,13 +186,13 @@ def _with_present_parts(view: View, name: str, old: Definition, owner: NodePrevi
     return replace(owner, stops=tuple(stops), stopped_payloads=tuple(payloads))
 
 
-def _why_no_takeover(view: View, name: str, new: Definition, nodeid: NodeId, units: Sequence[ManagedUnit]) -> str:
-    risks = risks_on(nodeid, new, units, view.snapshot.fence_devices)
-    if risks.may_return:
-        return RETURNING
-    if risks.escapes and not risks.needs_power_off:
-        return ESCAPING
-    return view.why_no_power_off(name, new, nodeid, units)
+def _why_no_takeover(view: View, name: str, new: Definition, nodeid: NodeId, answer: Assessment) -> str:
+    machine = view.machine(nodeid, answer)
+    if required_proof(new, answer.units, machine) is Proof.POWER_OFF:
+        return view.why_unfenceable(name, nodeid)
+    # The warning has the remedy.
+    unaccepted = (unit for unit in unfenced_units(new, answer.units, machine) if not is_accepted(unit, new, machine))
+    return printable(next(map(why_time_is_no_proof, unaccepted), ""))
 
 
 def _failed_check(new: Definition, *, can_move: bool) -> Iterator[str]:
@@ -228,8 +229,9 @@ def _failover(new: Definition) -> str:
     )
 
 
-def _on_node(view: View, new: Definition, nodeid: NodeId, answer: Assessment | None) -> NodePreview:
+def _on_node(view: View, name: str, new: Definition, nodeid: NodeId, answer: Assessment | None) -> NodePreview:
     unchecked = "" if answer else _why_unchecked(view, nodeid)
+    unfenced = shown_unfenced(name, new, answer.units, view.machine(nodeid, answer)) if answer else ()
     answer = answer or Assessment()
     return NodePreview(
         nodeid,
@@ -237,7 +239,10 @@ def _on_node(view: View, new: Definition, nodeid: NodeId, answer: Assessment | N
         unchecked,
         allowed=not new.allow or nodeid in new.allow,
         problem="the node is drained" if nodeid in view.snapshot.policy.drained else printable(answer.problem),
-        warnings=shown_warnings(answer.warnings, new),
+        warnings=(
+            *shown_warnings(answer.warnings, new),
+            *(ServiceWarning(one.id, one.text, one.acknowledged) for one in unfenced),
+        ),
         units=shown_units(answer.units),
         stops=tuple(dict.fromkeys(map(printable, (*answer.active, *answer.dependents)))),
         stopped_payloads=tuple(map(printable, answer.payloads)),

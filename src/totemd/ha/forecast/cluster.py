@@ -1,21 +1,23 @@
 """All that one node knows about the services and their cluster. The forecast and the status both start from it."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 
 from totemd.client.records import Node, Status, WitnessStatus
 from totemd.client.versions import version_in
 from totemd.errors import printable
-from totemd.ha.core.model.definitions import Definition, Fencing
+from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.observation import Observation, combine, maybe_present, maybe_unable
 from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, UNOBSERVED
 from totemd.ha.core.placing.eligibility import CANNOT_REPORT, TOO_OLD
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.placing.plan import plan
+from totemd.ha.core.placing.risks import Machine, why_unfenced
 from totemd.ha.core.power.switching import why_no_switch, with_switches
 from totemd.ha.forecast.voters import Replica, Voters
 from totemd.ids import NodeId
@@ -225,19 +227,32 @@ class Cluster:
             return False
         return not placement.eligibility.forecast(nodeid).obstacle
 
-    # Fence devices
+    # Fencing
 
-    def all_have_devices(self, definition: Definition, devices: Collection[NodeId]) -> bool:
-        """Return whether every node that may run a service is one of `devices`."""
-        allowed = {node.nodeid for node in self.nodes if not definition.allow or node.nodeid in definition.allow}
-        return bool(allowed) and allowed.issubset(definition.fenceable_among(devices))
+    def machine(self, nodeid: NodeId, answer: Assessment | None = None) -> Machine:
+        """Return what matters about a node's host. A node that has no service yet has said so only in its `answer`."""
+        report = self.snapshot.reports.get(nodeid)
+        is_virtual = any(source.is_virtual for source in (report, answer) if source)
+        if report and report.release <= PREVIOUS:
+            # A host that has yet to be upgraded is probably like those that have been.
+            is_virtual = self._has_virtual_host
+        return Machine(nodeid in self.snapshot.fence_devices, is_virtual)
 
-    def has_unfenced_disk(self, definition: Definition, owner: NodeId | None = None) -> bool:
-        """Return whether a disk prevents a takeover from `owner`, or from any allowed node (OWN-28)."""
-        fenceable = definition.fenceable_among(self.snapshot.fence_devices.keys() - self.too_old)
-        has_device = owner in fenceable if owner else self.all_have_devices(definition, fenceable)
-        # If a power-off is demanded, accepting the disk's risk would change nothing.
-        return definition.needs_fence_device and not has_device and definition.fencing != Fencing.POWER
+    @cached_property
+    def _has_virtual_host(self) -> bool:
+        return any(report.is_virtual for report in self.snapshot.reports.values())
+
+    def units_on(self, name: str, nodeid: NodeId) -> tuple[ManagedUnit, ...]:
+        """Return a service's units as a node has last reported them, however long ago."""
+        report = self.snapshot.fitness.get(nodeid, {}).get(name)
+        return report.units if report else ()
+
+    def why_unfenced(self, name: str, nodeid: NodeId) -> str:
+        """Return which of a service's units prevents an automatic takeover from a node, and the remedy; or ""."""
+        definition = self.snapshot.definitions.get(name)
+        if definition is None:
+            return ""
+        return printable(why_unfenced(name, definition, self.units_on(name, nodeid), self.machine(nodeid)))
 
     def why_device_fails(self, nodeid: NodeId) -> str:
         """Return why a node's fence device would not power it off; "" if it would, or if there is none."""

@@ -3,17 +3,13 @@
 from collections.abc import Collection
 from typing import Final
 
-from totemd.ha.core.model.definitions import Definition, Fencing
-from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
+from totemd.ha.core.model.migrations import lacks_fencing
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.forecast.cluster import Cluster
 from totemd.ids import NodeId
 from totemd.ownership.rules import FROZEN, OwnerRecord
 from totemd.ownership.states import State
 
-ESCAPING: Final = "the service's payload runs outside its units, where totemd cannot be sure to stop it"
-RETURNING: Final = "an unidentified container or guest may start again when its former node boots"
-UNFENCED_CAUSE: Final = "the service has a disk without fencing"
 MAINTENANCE: Final = "maintenance is on"
 
 
@@ -44,30 +40,38 @@ def why_not_freed(cluster: Cluster, name: str, *, is_off: bool = False) -> str:
     if cluster.ring.quorum_overlap:
         return cluster.ring.quorum_overlap
     held = cluster.held(name)
-    if held is not None and is_off and not held.may_return:
-        return ""
-    definition = cluster.snapshot.definitions.get(name)
-    if definition and cluster.has_unfenced_disk(definition, held.owner.nodeid if held else None):
-        return about_unfenced(name, definition)
     if held is None:
+        return _why_unfenced_anywhere(cluster, name)
+    if is_off and not held.may_return:
         return ""
     return _why_manual(cluster, name, held)
+
+
+def _why_unfenced_anywhere(cluster: Cluster, name: str) -> str:
+    """Return why a service that has no owner might get no takeover from its next one, or ""."""
+    definition = cluster.snapshot.definitions.get(name)
+    nodeids = definition.allow if definition and definition.allow else cluster.labels
+    return next(filter(None, (cluster.why_unfenced(name, nodeid) for nodeid in nodeids)), "")
+
+
+def why_no_proof(cluster: Cluster, name: str, held: OwnerRecord) -> str:
+    """Return why a record says that its owner lacks fencing, or that none would help; "" if it does not."""
+    if not (held.may_return or lacks_fencing(held)):
+        return ""
+    nodeid = held.owner.nodeid
+    return cluster.why_unfenced(name, nodeid) or f"{cluster.label(nodeid)} has recorded that a unit may outlast a kill"
 
 
 def _why_manual(cluster: Cluster, name: str, held: OwnerRecord) -> str:
     nodeid = held.owner.nodeid
     owner = cluster.label(nodeid)
-    if held.may_return:
-        return RETURNING
-    if held.power_fenced and not (held.unfenced_disk and nodeid in cluster.fenceable):
+    if cause := why_no_proof(cluster, name, held):
+        return cause
+    if held.power_fenced:
         if frozen := _frozen_service(cluster, nodeid):
             return f"{owner} is not fenced while maintenance is on for {frozen}"
         # If the device works, the only thing that can be missing is a node to take over.
         return cluster.why_unfenceable(name, nodeid)
-    if held.unfenced_disk:
-        return f"{owner} has yet to apply the change to its disk's fencing"
-    if held.escapes:
-        return ESCAPING
     if held.terms.allows_takeover:
         return ""
     if held.state == State.BLOCKED:
@@ -75,15 +79,3 @@ def _why_manual(cluster: Cluster, name: str, held: OwnerRecord) -> str:
     if held.terms.mode == FROZEN:
         return f"{owner} has yet to end the service's maintenance"
     return f"{owner} has yet to promise that it stops the service without quorum"
-
-
-def about_unfenced(name: str, definition: Definition) -> str:
-    """Say why a service with an unfenced disk is not taken over, and how to change that."""
-    devices = "`totemctl fence set` for each node"
-    if definition.fencing == Fencing.NONE:
-        devices += f" and `totemctl service set {name} --fencing auto`"
-    return (
-        f"{UNFENCED_CAUSE}. Run `totemctl service set {name} --watchdog SECONDS`, or {devices}. "
-        "Or accept that two nodes write to the disk if an unmount hangs: "
-        f"`totemctl service acknowledge {name} {UNFENCED_DISK}`"
-    )

@@ -1,4 +1,4 @@
-"""Detects units whose payload runs outside their cgroup, where killing the unit does not reach it."""
+"""Detects what killing a unit does not end: a payload outside its cgroup, or a disk that its commands take."""
 
 import os
 import re
@@ -11,19 +11,19 @@ from typing import Final
 import trio
 
 from totemd.ha import host_files
-from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.templates import Payload, payload_of
-from totemd.ha.core.model.warning_kinds import ESCAPES
+from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.model.templates import Payload
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
-from totemd.ha.runner.units import Unit
+from totemd.ha.runner.units import UNSHARED_TYPES, Unit
 from totemd.host.paths import path_is_dir, path_is_file
 from totemd.host.shortage.failures import unless_shortage
 from totemd.host.shortage.threads import in_thread
+from totemd.record import replace
 
 SCRIPT_BYTES_MAX: Final = 65536
 READ_TIMEOUT_S: Final = 1.0
-OBSERVED: Final = "some of its processes are in another one"
+OBSERVED: Final = "some of its processes have left it"
 SUPERVISOR_CLIENT: Final = re.compile(r"\b(docker|podman|virsh)(-compose)? ")
 
 _ONE_THREAD: Final = trio.CapacityLimiter(1)
@@ -45,37 +45,64 @@ _HANDS_OVER: Final = re.compile(
     rf"""|(systemctl){_WORDS}start +(?:--\S+ +)*\w"""
     rf"""|(systemd-nspawn) (?!{_LATER}--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
 )
+_NO_DISK: Final = (
+    r" (?:--r?bind|-[BR]|--move|--make-\w+|(?:-o|--options)[ =]*(?:\S*,)?(?:r?bind|remount)"
+    rf"|(?:-t|--types)[ =]*(?:{'|'.join(UNSHARED_TYPES)}))\b"
+)
+_TAKES_DISK: Final = re.compile(
+    rf"""(?:^|[;&|(`'"]|\b(?:then|else|do|if|exec|sudo|sh -\w+) )[\s!]*(?:\S*/)?"""
+    rf"""(?:mount(?:\.\w+)?(?!{_LATER}{_NO_DISK}){_WORDS}["']?(?:[/$]|\w+=)"""
+    rf"""|(?:vgchange|lvchange){_WORDS}(?:-a|--activate)[ =]*[aesl]?y"""
+    rf"""|(?:drbdadm|drbdsetup){_WORDS}primary|zpool{_WORDS}import|rbd{_WORDS}map|mdadm{_WORDS}(?:-A|--assemble))"""
+)
 _SHELL: Final = re.compile(r"(^|/)(ba|da)?sh$")
 _LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
 
 
-def caveat(name: str, cause: str) -> Condition:
-    """Return the warning about the unit `name`."""
-    if payload_of(name) is Payload.FOREIGN:
-        text = f"a kill of {name} does not end what its agent has set up, so two nodes could have it: use --watchdog"
-        return Condition(ESCAPES, name, text)
-    return Condition(
-        ESCAPES,
-        name,
-        f"the payload of {name} escapes its cgroup ({cause}), so killing the unit may leave it running: "
-        "run the payload inside the unit, or use --watchdog",
-    )
+def with_evidence(unit: ManagedUnit, evidence: str) -> ManagedUnit:
+    """Mark a unit as having work outside its cgroup, if there is evidence of that."""
+    return replace(unit, escapes=True, outside_work=unit.outside_work or evidence) if evidence else unit
 
 
 async def examine(units: Iterable[Unit]) -> None:
-    """Set `handover` and `has_claims` of new units. Their scripts may be on a file system that hangs."""
+    """Complete new units with what their files show. Their scripts may be on a file system that hangs."""
     if new := [unit for unit in units if unit.handover is None]:
         for unit in new:
             unit.handover = predict(unit, _start_commands(unit))
+            unit.shares_storage |= any(map(takes_disk, map(" ".join, (*unit.starts, *unit.helpers))))
         with trio.move_on_after(READ_TIMEOUT_S):
-            results = await in_thread(lambda: list(map(_read, new)), limiter=_READERS, abandon_on_cancel=True)
-            for unit, (cause, has_claims) in zip(new, results, strict=True):
+            results = await in_thread(
+                lambda: [(*_read(unit), _shares_storage(unit)) for unit in new],
+                limiter=_READERS,
+                abandon_on_cancel=True,
+            )
+            for unit, (cause, has_claims, shares_storage) in zip(new, results, strict=True):
                 unit.handover = cause
+                unit.shares_storage = shares_storage
                 unit.has_claims = has_claims
 
 
 def _read(unit: Unit) -> tuple[str, bool]:
     return predict(unit, _lines(_start_commands(unit))), os.path.exists(host_files.CLAIMS / unit.name)
+
+
+def takes_disk(line: str) -> bool:
+    """Return whether a line of a shell script mounts or activates what may be a shared disk."""
+    return bool(_TAKES_DISK.search(line))
+
+
+def _shares_storage(unit: Unit) -> bool:
+    if unit.kind != "mount":
+        return unit.is_device or any(map(takes_disk, start_lines(unit)))
+    # While a mount is active, systemd has its source and options from the kernel, where a bind mount shows its disk.
+    options: list[str] = []
+    for file in unit.files:
+        with suppress(OSError):
+            for value in re.findall(r"^\s*Options\s*=(.*)", Path(file).read_text(errors="replace"), re.MULTILINE):
+                options = value.strip().split(",")
+    if "bind" in options or "rbind" in options:
+        return False
+    return unit.is_disk or (unit.shares_storage and "ro" not in options)
 
 
 def stops_through_supervisor(unit: Unit) -> bool:

@@ -40,3 +40,4 @@ class Facilities:
     """Adds the stop or kill of a container or guest to the history. It does not log, which could hold up a kill."""
     vetter: Vetter | None = None
     """Only an unchecked definition needs it."""
+    is_virtual: bool = False

@@ -1,6 +1,7 @@
 """Tells the processes that another program has launched for a unit from those that only began at the same time.
 
-The kernel does not record who asked for a process, so the result is a guess, which may only warn. All of it blocks.
+The kernel does not record who asked for a process, so this goes by what the unit has passed to it. The result may hold
+other nodes back, but never stops anything. All of it blocks.
 """
 
 import os
@@ -15,14 +16,8 @@ from totemd.host.processes import ProcessStat, monotonic_s, process_stat
 from totemd.host.shortage.failures import unless_shortage
 from totemd.record import record
 
-LINKED_LIFE_S: Final = 3.0
-"""How long a process must live to count, if something besides its start time links it to the unit."""
-UNLINKED_LIFE_S: Final = 120.0
-"""The same for any other. Most helpers of other daemons end sooner, such as Postfix's after 100 idle seconds."""
-UNLINKED_WINDOW_S: Final = 5.0
-"""Without a link, only the end of a long start counts."""
-SETTLED_S: Final = 60.0
-"""A younger launcher may still be starting its own parts, as at a boot."""
+LIFE_S: Final = 3.0
+"""How long a process must live to count."""
 
 _PF_FORKNOEXEC: Final = 0x40
 _PF_KTHREAD: Final = 0x200000
@@ -52,7 +47,6 @@ class Suspect:
     name: str
     unit: str
     """The unit whose cgroup it is in."""
-    is_linked: bool
     counts_from_s: float
 
 
@@ -109,9 +103,7 @@ def suspects(processes: Processes, start: Start) -> Iterator[Suspect]:
         if linked or (is_launched and _is_named(processes, top, commands)):
             for pid in dict.fromkeys([*linked, *family]):
                 name = processes.stats[pid].name
-                yield Suspect(pid, processes.stats[pid].start_time, name, family[pid], True, began_s + LINKED_LIFE_S)
-        elif is_launched and _is_unusual(processes, top, start):
-            yield Suspect(top, stat.start_time, stat.name, family[top], False, began_s + UNLINKED_LIFE_S)
+                yield Suspect(pid, processes.stats[pid].start_time, name, family[pid], began_s + LIFE_S)
 
 
 def _commands(line: str) -> list[list[str]]:
@@ -162,17 +154,3 @@ def _is_named(processes: Processes, pid: int, commands: Sequence[list[str]]) -> 
     added = set(processes.strings(pid, "environ")) - set(processes.strings(processes.stats[pid].parent, "environ"))
     values = (variable.partition("=")[2] for variable in added)
     return any(value in names and not value.isdecimal() for value in values)
-
-
-def _is_unusual(processes: Processes, pid: int, start: Start) -> bool:
-    """Return whether nothing but the unit's start explains why the launcher has run this program just then."""
-    stat = processes.stats[pid]
-    if processes.began_s(pid) < start.ended_s - UNLINKED_WINDOW_S:
-        return False
-    if processes.began_s(stat.parent) > start.began_s - SETTLED_S:
-        return False
-    # Whoever moves a service often types the next command just then.
-    if stat.terminal and stat.terminal == processes.stats[stat.parent].terminal:
-        return False
-    alike = (other for other in processes.children[stat.parent] if processes.stats[other].name == stat.name)
-    return all(start.began_s <= processes.began_s(other) <= start.ended_s for other in alike)

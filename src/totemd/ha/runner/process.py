@@ -59,7 +59,7 @@ from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.vetter import Vetter
 from totemd.ha.runner.watchdog import Watchdog
-from totemd.ha.runner.watches.watchdog_watch import WatchdogWatch
+from totemd.ha.runner.watches.watchdog_watch import WatchdogWatch, can_be_paused
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.host import usage
 from totemd.host.clock import clock, sleep_s
@@ -118,10 +118,11 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
     for marker in (host_files.LEAVE_REASON, host_files.GOING, host_files.POWEROFF, host_files.ENDING):
         marker.unlink(missing_ok=True)
     notify_service_manager("READY=1", "STATUS=waiting for totemd")
+    is_virtual = await can_be_paused()
     me = Contender(os.urandom(8).hex(), await _wait_for_nodeid(deadman), HOST_ID.read_text().strip())
     # History notes have their own nursery, so that the last ones are still sent.
     async with trio.open_nursery() as notes, trio.open_nursery() as tasks:
-        await RunnerProcess(me, watchdog, deadman, tasks, notes).run()
+        await RunnerProcess(me, watchdog, deadman, tasks, notes, is_virtual=is_virtual).run()
         tasks.cancel_scope.cancel()
 
 
@@ -150,7 +151,14 @@ class RunnerProcess:
     """
 
     def __init__(
-        self, me: Contender, watchdog: Watchdog, deadman: Deadman, tasks: trio.Nursery, notes: trio.Nursery
+        self,
+        me: Contender,
+        watchdog: Watchdog,
+        deadman: Deadman,
+        tasks: trio.Nursery,
+        notes: trio.Nursery,
+        *,
+        is_virtual: bool = False,
     ) -> None:
         self._me = me
         self._watchdog = watchdog
@@ -159,7 +167,7 @@ class RunnerProcess:
         self._deadman = deadman
         self._names = NodeNames()
         total_bytes, _ = usage.memory()
-        self._runner = Runner(me, self, _boot_id(), capacity_mib(total_bytes))
+        self._runner = Runner(me, self, _boot_id(), capacity_mib(total_bytes), is_virtual=is_virtual)
         self._inventory = Inventory(self._wake, self._log_rate_limited)
         self._network = Network(deadman.pulse.acting)
         self._journal = Journal()
@@ -195,6 +203,7 @@ class RunnerProcess:
             self._reports,
             self._note_ending,
             Vetter(self._inventory, self._network, self._inquiries.cluster_version, tasks),
+            is_virtual=is_virtual,
         )
         self._files = Follower(
             DEFAULT_SOCKET,
@@ -410,6 +419,7 @@ class RunnerProcess:
             problem=units.problem or addresses.problem or watchdog or self._deadman.problem,
             objections=units.objections + addresses.objections,
             warnings=units.warnings + addresses.warnings,
+            is_virtual=self._facilities.is_virtual,
         )
         environment = workload.environment_for(definition) if workload else None
         stored = current.definition if current else None

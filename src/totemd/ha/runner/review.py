@@ -14,25 +14,23 @@ from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.observation import Observation, combine
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
-from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, UNSTARTABLE
+from totemd.ha.core.model.warning_kinds import UNSTARTABLE
 from totemd.ha.definitions import StoreUnavailable
-from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.guests.qemu import lookout
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.supervisors.preview import Preview
-from totemd.ha.runner.supervisors.watch import NAMED, last_start
+from totemd.ha.runner.supervisors.watch import last_start
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.threads import in_thread
-from totemd.record import replace
 
 PROBE_S: Final = 20.0
 TRIAL_S: Final = 5.0
 
 
-def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Condition]:
+def caveats(scope: Scope) -> Iterator[Condition]:
     """Yield all warnings about a service's units."""
     yield from scope.caveats
     for name, member in scope.members.items():
@@ -46,27 +44,6 @@ def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Condition]:
                 name,
                 f"{name} has KillMode={unit.kill_mode}, "
                 "but totemd-services will still kill any processes that remain after the unit stops",
-            )
-        if has_watchdog:
-            continue
-        if unit.handover:
-            yield escapes.caveat(name, unit.handover)
-        elif unit.kind == "mount":
-            yield Condition(
-                MOUNT,
-                name,
-                f"{name} is a mount. If unmounting it hangs during a failover, it is active on two nodes: "
-                "use --watchdog for a shared disk",
-            )
-        elif unit.is_device:
-            text = f"{name} activates a disk. If its stop hangs during a failover, two nodes have it: use --watchdog"
-            yield Condition(MOUNT, name, text)
-        elif unit.needs_stop_command:
-            yield Condition(
-                "stop-command",
-                name,
-                f"{name} has RemainAfterExit=yes, so only its stop command may end it. If that is slow during a "
-                "failover, the unit is active on two nodes: use --watchdog",
             )
 
 
@@ -93,7 +70,7 @@ async def guest_clashes(name: str, definition: Definition, assessed: Assessment)
 
 async def assess(inventory: Inventory, name: str, definition: Definition, beside: Collection[Neighbour]) -> Assessment:
     """Work out what managing a definition's units would do here, without changing anything. Raises OSError."""
-    systemd, has_watchdog = inventory.systemd, bool(definition.terms.watchdog_s)
+    systemd = inventory.systemd
     scope, objections = await inventory.preview(name, definition.resources, beside)
     members = [member.unit for member in scope.members.values() if not member.unit.is_template]
     dependents = await _dependents(inventory, members)
@@ -123,28 +100,22 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
     dependents = [unit for unit in dependents if unit.name in active]
     vital = _vital((*members, *dependents))
     objections += vital.values()
-    warnings = {caveat.id: caveat for caveat in caveats(scope, has_watchdog=has_watchdog)}
+    warnings = {caveat.id: caveat for caveat in caveats(scope)}
     warnings |= {caveat.id: caveat for caveat in handed_over.warnings}
-    for unit_name in () if has_watchdog else handed_over.escaping:
-        caveat = escapes.caveat(unit_name, NAMED)
-        warnings.setdefault(caveat.id, caveat)
     obstacle, forecasts = weigh_obstacles(probed)
     warnings |= {caveat.id: caveat for caveat in forecasts}
+    escaped = {}
     for unit in members:
-        if unit.name in active and not has_watchdog and await escapes.observe(systemd, unit):
-            caveat = escapes.caveat(unit.name, escapes.OBSERVED)
-            warnings.setdefault(caveat.id, caveat)
+        if unit.name in active and await escapes.observe(systemd, unit):
+            escaped[unit.name] = escapes.OBSERVED
     workers = [unit.name for unit in members if not unit.is_wrapper and not unit.kind.endswith("mount")]
     # Without a worker of its own, the service consists of just the units that would be left running everywhere.
     is_hollow = not (workers or any(unit.has_stop_command for unit in members))
-    unsafe = [ESCAPES, "unmanaged-mount", "common-disk"]
+    unsafe = ["unmanaged-mount", "common-disk"]
     unsafe += ("unmanaged-service", "unmanaged-target") if is_hollow else ()
     wrappers = [unit.name for unit in members if unit.kind == "service"]
     faults = await in_thread(drivers.reviewable_faults, scope, active, abandon_on_cancel=True)
-    # OWN-14 makes these units safe without a refusal.
-    tolerated = {f"{ESCAPES}:{unit_name}" for unit_name in handed_over.through_helpers}
-    refusable = (caveat for caveat in warnings.values() if caveat.id not in tolerated)
-    hazards = [caveat.text for caveat in refusable if caveat.kind in unsafe]
+    hazards = [caveat.text for caveat in warnings.values() if caveat.kind in unsafe]
     managed = map(handed_over.describe, scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
@@ -161,7 +132,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
         vital_units=tuple(vital),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=as_caveats(warnings.values()),
-        units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in managed),
+        units=tuple(escapes.with_evidence(unit, escaped.get(unit.name, "")) for unit in managed),
         active=tuple(unit.name for unit in members if unit.name in active),
         dependents=tuple(unit.name for unit in dependents),
         running=not (active - devices).isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
@@ -184,12 +155,6 @@ async def vital_units(inventory: Inventory, name: str, definition: Definition) -
     states = await inventory.systemd.refresh(_vital(dependents))
     active = [unit for unit in dependents if states.get(unit.name, "inactive") not in ("inactive", "failed")]
     return _vital((*members, *active))
-
-
-def _is_bound(unit: str) -> bool:
-    """Return whether this is an active bind mount, for which systemd reports the device instead of the directory."""
-    paths = [table.mount_point(unit)]
-    return unit.endswith(".mount") and bool(table.mounted(paths)) and not table.disks(paths)
 
 
 async def _dependents(inventory: Inventory, members: Collection[Unit]) -> list[Unit]:

@@ -86,13 +86,27 @@ class Scope:
             ManagedUnit(
                 name,
                 member.origin,
-                member.unit.is_disk,
+                member.unit.shares_storage,
                 missing=not member.unit.loaded,
                 escapes=bool(member.unit.handover),
-                needs_stop_command=member.unit.needs_stop_command and not member.unit.handover,
+                needs_stop_command=member.unit.needs_stop_command
+                and not (member.unit.handover or self._only_follows(member.unit)),
+                outside_work=member.unit.handover or "",
             )
             for name, member in self.members.items()
         )
+
+    def _only_follows(self, unit: Unit) -> bool:
+        """Return whether a unit merely accompanies a daemon, as a package's helper that announces it to the host does.
+
+        It starts after the daemon and stops with it, and no member waits for it. So the service works without it.
+        """
+        daemons = {
+            name for name, member in self.members.items() if name.endswith(".service") and not member.unit.is_wrapper
+        }
+        if unit.name in self.listed or not daemons.intersection(unit.part_of, unit.after):
+            return False
+        return not any(unit.name in (*member.unit.after, *member.unit.requires) for member in self.members.values())
 
     def ends_by_itself(self, name: str) -> bool:
         """Return whether a member is a command that the runner starts, and that leaves nothing running."""

@@ -32,7 +32,6 @@ from totemd.ha.runner.watches import drivers
 from totemd.ha.runner.watches.payloads import Payloads
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
-from totemd.record import replace
 
 SELF_TIMED_MAX_S: Final = 86400.0
 """By how much a step of a stop that systemd times may outlast its timeout. A unit can extend that again and again."""
@@ -249,8 +248,8 @@ class UnitGroup:
     def managed(self) -> Iterator[ManagedUnit]:
         """Yield the members, with what has been learned about their payloads."""
         for unit in self.scope.managed:
-            has_escaped = unit.escapes or unit.name in self.escaped
-            yield self.supervised.describe(replace(unit, escapes=has_escaped))
+            evidence = escapes.OBSERVED if unit.name in self.escaped else ""
+            yield self.supervised.describe(escapes.with_evidence(unit, evidence))
 
     def supervision_warnings(self) -> list[Condition]:
         """Return the warnings about payloads that a node could run without noticing."""

@@ -11,6 +11,11 @@ from totemd.ha.host_files import HOLD_PREFIX
 PROBE: Final = "totemdprobe"
 """systemd cannot load a template, so this instance stands in for it."""
 INSTALLED: Final = ("/usr/", "/bin/", "/sbin/", "/opt/")
+UNSHARED_TYPES: Final = (
+    *("tmpfs", "ramfs", "overlay", "proc", "sysfs", "devpts", "devtmpfs", "hugetlbfs", "cgroup2?", "bpf", "nfsd"),
+    *("gfs2", "ocfs2", "iso9660", "squashfs", "erofs"),
+)
+"""Patterns of the file systems that are a host's own, do their own fencing, or cannot be written."""
 
 _INFINITY_US: Final = 2**64 - 1
 _MANAGEABLE: Final = (".service", ".mount", ".automount", ".socket", ".timer", ".path", ".target")
@@ -77,7 +82,7 @@ def _timeout_s(properties: Mapping[str, Any], key: str) -> float:
 def _mounts_disk(properties: Mapping[str, Any]) -> bool:
     """Return whether a mount's source is a block device or an image that only one host may mount."""
     kind, options = properties.get("Type", ""), properties.get("Options", "").split(",")
-    if kind in ("gfs2", "ocfs2", "iso9660", "squashfs", "erofs") or "bind" in options or "rbind" in options:
+    if re.fullmatch("|".join(UNSHARED_TYPES), kind) or "bind" in options or "rbind" in options:
         return False
     return kind == "zfs" or bool(re.match(r"/[^/]|(PART)?(UUID|LABEL)=|ID=", properties.get("What", "")))
 
@@ -127,6 +132,9 @@ class Unit:
         self.type: str = properties.get("Type", "") if self.kind == "service" else ""
         self.is_disk = self.is_device or (self.kind == "mount" and _mounts_disk(properties))
         self.source: str = properties.get("What", ":".join(instance_of(self.name) or ()))
+        is_remote = self.kind == "mount" and bool(re.match(r"//|[^/]*:", self.source))
+        self.shares_storage = self.is_disk or is_remote
+        """Whether two hosts could write to what it mounts or activates; completed by `escapes.examine`."""
         self.remains = bool(properties.get("RemainAfterExit"))
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
         self.start_timeout_s = _timeout_s(properties, "TimeoutStartUSec")

@@ -12,6 +12,7 @@ from totemd.ha.core.model.observation import CLEAR, Observation, combine, presen
 from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.core.ports import Purpose
+from totemd.ha.runner import escapes
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import OUTCOMES, PHASES, Parts, Phase
 from totemd.ha.runner.activation.presence import Leftover
@@ -253,6 +254,7 @@ class SystemdWorkload:
     def note_record(self, record: OwnerRecord | None) -> None:
         """Take the owner record, as the shared files have it."""
         self._vetting.note_record(record)
+        self._starter.note_record(record)
         if record is None:
             return
         pinned_by = record.pinned_by if record.pinned_to == self._host.nodeid else ()
@@ -293,6 +295,8 @@ class SystemdWorkload:
         parts.units.follow(scope)
         parts.timers.follow(scope)
         self._observer.follow(scope)
+        self._describe_units()
+        self._changed()
         self.wake()
         if self.is_active:
             parts.presence.record()
@@ -322,6 +326,7 @@ class SystemdWorkload:
 
     def _results_changed(self) -> None:
         self._kill_if_stalled()
+        self._describe_units()
         # A look at a standby asks systemd, and only a payload can have come or gone without an event.
         if self.is_active or self._parts.units.payloads.units:
             self.wake()
@@ -334,8 +339,21 @@ class SystemdWorkload:
             self.kill()
 
     def _refresh(self, error: str = "") -> None:
-        self.units = tuple(self._parts.units.managed())
+        self._describe_units()
         self._observer.refresh(self._overseer.conditions, error)
+
+    def _describe_units(self) -> None:
+        """Work out `units`, which decide whether a takeover needs fencing (OWN-14)."""
+        started = {unit.name: unit for unit in self.units} if self.is_active else {}
+        evidence = self._observer.outside_work.evidence
+        described = []
+        for unit in self._parts.units.managed():
+            # An edit of its file does not undo what a unit has set up.
+            before = started.get(unit.name, unit)
+            needs_stop_command = unit.needs_stop_command or before.needs_stop_command
+            current = replace(unit, disk=unit.disk or before.disk, needs_stop_command=needs_stop_command)
+            described.append(escapes.with_evidence(current, evidence.get(unit.name, "")))
+        self.units = tuple(described)
 
     def _interrupt(self, state: State) -> None:
         """End the present phase at the core's request."""

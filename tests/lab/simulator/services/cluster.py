@@ -301,7 +301,6 @@ class ServiceCluster:
                     workload.look()
             case "unit_disk":
                 systemd.has_disk = True
-                self._admin.has_disks = True
                 self.checker.disks.add(nodeid)
             case "unit_guest":
                 systemd.has_guest = True

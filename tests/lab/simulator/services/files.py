@@ -51,7 +51,6 @@ class Administrator:
         self._files = files
         self.adopters: dict[str, NodeId] = {}
         """The node that is to adopt a service when it is first added, by name."""
-        self.has_disks = False
         """Whether the nodes tell `service add` that the units have a disk."""
         self.pending = 0
         """The number of unfinished commands."""
@@ -81,8 +80,6 @@ class Administrator:
         # The unit name includes `prefer`, so a new preferred node also changes the service's resources.
         resources, terms = Resources((f"{name}-{prefer:g}.service",)), Terms(grace_s, stop_s, int(watchdog_s))
         new = Definition(resources, terms, (int(prefer),), failback=bool(failback), adopt=self.adopters.pop(name, 0))
-        if self.has_disks:
-            new = replace(new, disks_to_fence=(name,))
 
         def plan(snapshot: Snapshot) -> list[Step]:
             old = snapshot.definitions.get(name, new)

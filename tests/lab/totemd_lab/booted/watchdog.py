@@ -24,11 +24,15 @@ def ioctl(descriptor, request, *more, real=fcntl.ioctl):
     return real(descriptor, request, *more)
 fcntl.ioctl = ioctl
 """
+HARDWARE = '#!/bin/sh\n[ "$*" = --vm ] || exec /usr/bin/systemd-detect-virt "$@"\necho none\nexit 1\n'
+"""A stand-in for systemd-detect-virt, with which a host of the lab passes for a physical one."""
+DETECTOR = "/usr/local/bin/systemd-detect-virt"
 
 
 class Watchdog:
     """The device of one host's runner, which must not have started yet. The caller polls and clears `expired`.
 
+    The device counts down outside the host, so the host presents itself as a physical one, whatever runs the lab.
     Only with `cuts_power` does an expiry also end the host, which the caller then boots.
     """
 
@@ -41,10 +45,16 @@ class Watchdog:
         stack.callback(os.close, self._pipe)
         node.write(_DRIVER_FILE, _DRIVER)
         node.write("/etc/systemd/system/totemd-services.service.d/watchdog.conf", _DROP_IN)
+        self.present_host(is_virtual=False)
         thread = threading.Thread(target=self._count_down)
         thread.start()
         stack.callback(thread.join)
         stack.callback(self._over.set)
+
+    def present_host(self, *, is_virtual: bool) -> None:
+        """Choose what the host's next runner learns from systemd about a hypervisor."""
+        self._node.write(DETECTOR, HARDWARE.replace("none\nexit 1", "kvm") if is_virtual else HARDWARE)
+        self._node.path(DETECTOR).chmod(0o755)
 
     def serve_package(self) -> None:
         """Give the driver to the package's commands too, which ignore the environment."""

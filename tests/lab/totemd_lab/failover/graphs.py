@@ -124,6 +124,14 @@ def _dependency(random: Random, service: Service, stem: str) -> None:
         service.files[helper] += _need_mount(random, service, stem)
 
 
+def _announced(random: Random, service: Service, stem: str) -> None:
+    """As Debian's unbound and bind9 are. The helper's stop command must not cost the service its failover."""
+    _plain(random, service, stem)
+    helper = f"{stem}-announce.service"
+    service.files[f"{stem}.service"] += f"[Unit]\nWants={helper}\n"
+    service.files[helper] = f"{WRAPPER}ExecStop=true\n[Unit]\nPartOf={stem}.service\nAfter={stem}.service\n"
+
+
 def _need_mount(random: Random, service: Service, stem: str) -> str:
     service.files[f"srv-{stem}.mount"] = MOUNT
     service.mounts.append(f"/srv/{stem}")
@@ -169,6 +177,7 @@ SHAPES: dict[str, Callable[[Random, Service, str], None]] = {
     "alias": _alias,
     "wrapper": _wrapper,
     "dependency": _dependency,
+    "announced": _announced,
     "mount": _mount,
     "listed-mount": _listed_mount,
     "timer": _timer,

@@ -12,7 +12,16 @@ from totemd_lab.places import SLOWNESS
 
 RELOAD_LAG_S = 3.0
 """How long a standby may take to guard a new part after `systemctl daemon-reload`."""
+UNFENCED_S = 12.0
+"""Longer than the detection of a failure and a takeover by the default times."""
 
+_SLOW_UNDO = """\
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=mount --mkdir -t tmpfs tmpfs {path}
+ExecStop=sh -c 'while [ -e /run/hang ]; do sleep 0.1; done; umount {path}'
+"""
 _NETWORK_RESTARTS = {
     "ifupdown": ("ifdown eth0; sleep {seconds}; ifup eth0", "systemctl restart networking"),
     "networkd": (
@@ -43,6 +52,33 @@ class Step:
         with faults.cut_off(self.cluster, self.cluster.node(self.owner)):
             self.judge.wait_running(others(self.owner))
         self.cluster.wait_for_member(self.owner)
+
+    def cut_unfenced(self) -> None:
+        """An edit brings a unit that only its stop command ends. That hangs, so nobody may take this one service."""
+        name = self.service.name
+        worker = self.random.choice(self.service.workers)
+        path = f"/srv/undone-{name}"
+        unit = f"undone-{name}.service"
+        drop_in = f"{worker}.d/undone.conf"
+        tie = self.random.choice(("Wants", "Requires"))
+        self.cluster.install_units({unit: _SLOW_UNDO.format(path=path), drop_in: f"[Unit]\n{tie}={unit}\n"})
+        self.service.mounts.append(path)
+        self.judge.command(self.owner, f"totemctl service restart {name}")
+        self.judge.settle()
+        owner = self.judge.owner(self.service)
+        self.cluster.shell(owner, "touch /run/hang")
+        with faults.cut_off(self.cluster, self.cluster.node(owner)):
+            self.judge.watch(UNFENCED_S)
+            with self.judge.ignoring(self.service):
+                self.judge.wait_running(others(owner))
+            self.cluster.shell(owner, "rm /run/hang")
+        self.cluster.wait_for_member(owner)
+        self.judge.settle()
+        # The following events show that the failover is back.
+        self.judge.command(owner, f"totemctl service stop {name}")
+        self.cluster.install_units({drop_in: ""})
+        self.service.mounts.remove(path)
+        self.judge.command(owner, f"totemctl service start {name}")
 
     def busy_cut(self) -> None:
         with faults.busy_cpus():
@@ -203,7 +239,10 @@ class Step:
         self.judge.wait("false status", complaint, STATUS_LAG_S / SLOWNESS)
 
 
-_NEED_WORKERS = (Step.crash, Step.crash_without_init, Step.crash_without_store, Step.stop_and_start, Step.change_units)
+_NEED_WORKERS = (
+    *(Step.crash, Step.crash_without_init, Step.crash_without_store),
+    *(Step.stop_and_start, Step.change_units, Step.cut_unfenced),
+)
 STEPS: dict[str, Callable[[Step], None]] = {
     method.__name__.replace("_", "-"): method
     for method in (

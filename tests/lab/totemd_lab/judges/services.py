@@ -173,6 +173,15 @@ class Judge:
         if boots:
             self._processes[node] = self._infrastructure(node)
 
+    @contextmanager
+    def ignoring(self, service: Service) -> Iterator[None]:
+        """Expect nothing of a service for a while. Its samples are not judged."""
+        self.check()
+        index = self.services.index(service)
+        del self.services[index]
+        yield
+        self.services.insert(index, service)
+
     def status(self, node: str) -> dict[str, Any]:
         """Return what totemd on `node` says about each service; nothing if it cannot answer."""
         text = self.cluster.shell(node, "totemctl service status --json 2>/dev/null", check=False)

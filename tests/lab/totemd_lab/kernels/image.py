@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from totemd_lab.booted.image import INSTALLED, ROOT
+from totemd_lab.booted.watchdog import DETECTOR, HARDWARE
 from totemd_lab.kernels import relays
 from totemd_lab.places import PYTHON, LabError, Machine, run
 
@@ -156,6 +157,8 @@ def _install_lab(root: Path) -> None:
         (units / f"multi-user.target.wants/lab-{port}.service").symlink_to(f"../lab-{port}.service")
     # mmdebstrap has copied the first two from this machine.
     _in(root, "rm -f /etc/hostname /etc/resolv.conf /var/lib/dbus/machine-id && : >/etc/machine-id")
+    # QEMU stands in for a physical server here, and no test pauses it.
+    _write(root / DETECTOR.lstrip("/"), HARDWARE, 0o755)
     _write(root / "etc/systemd/journald.conf", _JOURNAL)
     _in(root, (_HERE / "trim.sh").read_text())
 

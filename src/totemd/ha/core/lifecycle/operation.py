@@ -5,6 +5,7 @@ from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.lifecycle.leaving import Leaving, release
 from totemd.ha.core.lifecycle.readdressing import is_on_record, is_readdressing, keeps_former_addresses, may_readdress
 from totemd.ha.core.local.situation import Situation
+from totemd.ha.core.placing.risks import Proof
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ownership.rules import (
     AUTOMATIC,
@@ -112,8 +113,8 @@ class Operation:
             return False
         if context.state in INACTIVE and not is_on_record(context):
             return False
-        # OWN-14, OWN-22, OWN-28: the record must first tell other nodes not to take over.
-        if promises.risks(context).forbid_timed_takeover and context.own_record.terms.mode == AUTOMATIC:
+        # OWN-14: the record must first tell other nodes not to take over.
+        if promises.proof(context) is not Proof.TIME and context.own_record.terms.mode == AUTOMATIC:
             return False
         is_held_back = context.placement.awaited or situation.starts_nothing
         is_active_already = context.state in FOREIGN or context.incidents.refuses_move

@@ -1,25 +1,20 @@
-"""The terms that an owner can promise, and the watchdog that backs them (OWN-4, OWN-7)."""
+"""The terms that an owner can promise, and the watchdog that backs them (OWN-4, OWN-7, OWN-14)."""
 
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.local.situation import Situation
-from totemd.ha.core.placing.risks import Risks, risks_on
+from totemd.ha.core.placing.risks import Machine, Proof, required_proof
 from totemd.ownership.rules import (
     AUTOMATIC,
     FROZEN,
     MANUAL,
     Terms,
 )
-from totemd.record import replace
 
 
-def risks(context: Context) -> Risks:
-    """Return why the service may outlast its deadline on this node."""
-    found = risks_on(context.nodeid, context.definition, context.workload.units, context.placement.fenceable)
-    stored = context.ownership.record
-    # OWN-28: a disk that has left the definition is still mounted until the former units have stopped.
-    if stored is not None and stored.unfenced_disk and context.is_outdated:
-        return replace(found, unfenced_disk=True)
-    return found
+def proof(context: Context) -> Proof:
+    """Return what a standby would need to take the service from this node."""
+    machine = Machine(context.nodeid in context.placement.fenceable, context.process.is_virtual)
+    return required_proof(context.definition, context.workload.units, machine)
 
 
 def terms(context: Context, situation: Situation) -> Terms:
@@ -31,7 +26,7 @@ def terms(context: Context, situation: Situation) -> Terms:
     # OWN-6: after a failed stop, only the watchdog or an administrator can tell that the service is gone.
     if context.is_blocked and not context.ownership.watchdog_s:
         return Terms(grace_s, configured.stop_s, mode=MANUAL)
-    if situation.lease.overlap or risks(context).forbid_timed_takeover or context.legacy.is_reserved:
+    if situation.lease.overlap or proof(context) is not Proof.TIME or context.legacy.is_reserved:
         return Terms(grace_s, configured.stop_s, configured.watchdog_s, MANUAL)
     return Terms(grace_s, configured.stop_s, configured.watchdog_s, AUTOMATIC)
 

@@ -6,7 +6,7 @@ from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.model.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.placing import reasons
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
-from totemd.ha.core.placing.risks import Risks, returning_units
+from totemd.ha.core.placing.risks import Proof, returning_units
 from totemd.ownership.rules import (
     MANUAL,
     OwnerRecord,
@@ -93,7 +93,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
     last = context.ownership.record or OwnerRecord(me, terms)
     last = context.failback.kept(last, request)
     # These fields say why the mode is manual.
-    risks = promises.risks(context) if terms.mode == MANUAL else Risks()
+    proof = promises.proof(context) if terms.mode == MANUAL else Proof.TIME
     last = with_payloads(context, last)
     return replace(
         last.followed_by(me, terms, reason[:REASON_LENGTH_MAX]),
@@ -102,10 +102,9 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         examined=context.definition.revision if context.is_examined else last.examined,
         boot_id=context.process.boot_id,
         blame=blame.as_owner(context),
-        escapes=risks.escapes,
-        may_return=risks.may_return,
-        unfenced_disk=risks.unfenced_disk,
-        power_fenced=risks.needs_power_off and not context.ownership.may_overlap,
+        escapes=proof is Proof.ADMINISTRATOR,
+        may_return=proof is Proof.ADMINISTRATOR_DESPITE_FENCING,
+        power_fenced=proof is Proof.POWER_OFF and not context.ownership.may_overlap,
         ran_on=me.nodeid if is_running else last.ran_on,
         ran_with=readdressing.setup_to_publish(context) if is_running else last.ran_with,
         migration=context.migration,

@@ -8,7 +8,7 @@ from totemd.ha.core.model.entries import with_findings
 from totemd.ha.core.model.observation import Ability, Observation, combine, unlikely
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, KEPT_UNIT, LEAVING, UNOBSERVED
-from totemd.ha.core.placing.risks import accepts_second_copy, is_lifted_by_fencing
+from totemd.ha.core.placing.risks import Proof, accepts_second_copy
 from totemd.ownership.states import State
 
 
@@ -90,11 +90,8 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
     if is_pending and is_accounted_for and not may_have_copy:
         return None
 
-    power_fenced = context.nodeid in context.placement.fenceable and promises.risks(context).needs_power_off
     seen = _observation(context)
     conditions = _conditions(context, situation, seen)
-    if power_fenced and context.nodeid in context.placement.switchable:
-        conditions = [one for one in conditions if not (one.is_warning and is_lifted_by_fencing(one))]
     bar = bar_among(conditions)
     is_stray = may_have_copy or not (is_accounted_for or context.ownership.may_inherit(now))
     entry = Fitness(
@@ -106,7 +103,8 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
         units=workload.units,
         exposure=workload.exposure,
         check_fails=bool(context.followed.failure) and bar is not None and bar.kind == FOLLOWED_CHECK,
-        power_fenced=power_fenced,
+        # Release 0.6 reads this; it goes with the next release.
+        power_fenced=context.nodeid in context.placement.fenceable and promises.proof(context) is Proof.POWER_OFF,
         unobserved=_is_unobserved(context) or _is_sole_candidate(context),
         is_sole_candidate=_is_sole_candidate(context),
         dormant=_dormant(context),

@@ -33,6 +33,8 @@ class Process:
     """Takes the other arguments of `plan.live_destination`."""
     user_of: Callable[[str], str]
     """Returns the service whose definition lists a unit or IP address, or ""."""
+    is_virtual: bool = False
+    """Whether the host is a virtual machine, or a container in one."""
 
 
 @record

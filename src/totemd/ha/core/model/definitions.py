@@ -13,7 +13,6 @@ from zlib import crc32
 from totemd.documents import InvalidDocument
 from totemd.ha.core.model.memory import MEMORY_MAX_MIB
 from totemd.ha.core.model.payload_names import PayloadName
-from totemd.ha.core.model.warning_kinds import MOUNT
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICE_RELATIONS_MAX
 from totemd.ownership.migration import MIGRATION_TIMEOUT_S, Manner
@@ -234,7 +233,7 @@ class Fencing(StrEnum):
     """Whether a takeover waits until a fence device has powered the owner off (OWN-22)."""
 
     AUTO = "auto"
-    """If the cluster has devices, and the service has a `risks.Hazard` and no watchdog."""
+    """If the owner has a device, and the service needs fencing that no watchdog gives it."""
     POWER = "power"
     """Always."""
     NONE = "none"
@@ -280,7 +279,7 @@ class Definition:
     started_since: int = 0
     """A value of `request` since which no administrator has stopped the service; 0 if unknown."""
     disks_to_fence: tuple[str, ...] = ()
-    """The units whose disk prevents a takeover without fencing (OWN-28)."""
+    """The units in which the nodes have found a disk. Only the previous release goes by it."""
     fencing: str = Fencing.AUTO.value
     """A value of `Fencing`."""
     memory_mib: int = 0
@@ -309,16 +308,6 @@ class Definition:
     def fenceable_among(self, devices: Collection[NodeId]) -> Collection[NodeId]:
         """Return those of the nodes with `devices` that may be powered off for this service."""
         return () if self.fencing == Fencing.NONE else devices
-
-    @property
-    def disk_warnings(self) -> set[str]:
-        """The ids by which an administrator accepts the risk of `disks_to_fence`."""
-        return {f"{MOUNT}:{unit}" for unit in self.disks_to_fence}
-
-    @property
-    def needs_fence_device(self) -> bool:
-        """Whether one of `disks_to_fence` has neither a watchdog nor an acknowledgement."""
-        return not self.terms.watchdog_s and not self.disk_warnings.issubset(self.acknowledged)
 
     def validate(self) -> None:
         """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""

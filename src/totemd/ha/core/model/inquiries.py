@@ -111,8 +111,8 @@ class Assessment:
     """Why the check that the service is to follow fails here."""
     qemu_version: tuple[int, ...] = ()
     """As in `Exposure`, if the service exists."""
-    power_fenced: bool = False
-    """As in `Fitness`. The asking node sets it."""
+    is_virtual: bool = False
+    """As in `NodeReport`."""
     shared_disks: tuple[str, ...] = ()
     """The names and UUIDs of its volume groups, on which the nodes must agree."""
     is_problem_of_boot: bool = False

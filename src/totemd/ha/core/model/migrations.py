@@ -4,14 +4,23 @@ These files are never converted on disk. A write to an owner record would stop i
 itself writes its report. Otherwise `decode` suffices: it ignores unknown keys, and a missing one gets its default.
 """
 
+from collections.abc import Collection
+from typing import Final
+
 from totemd.ha.core.model import warning_kinds as kinds
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_condition
+from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.observation import Ability, Activity
-from totemd.ha.core.model.reports import Fitness
+from totemd.ha.core.model.reports import Fitness, ManagedUnit
 from totemd.ownership.rules import OwnerRecord, Setup
 from totemd.record import replace
+
+_UNFENCED_KINDS: Final = ("mount", "stop-command", "escapes", "guest", "outside-work", "unguarded")
+"""The kinds of warning that release 0.6 has instead of UNFENCED."""
+_ALL_MOUNTS: Final = "unfenced-disk"
+"""In a file of services for release 0.6, this acknowledges the warnings of all its mounts."""
 
 
 def with_conditions(entry: Fitness) -> Fitness:
@@ -59,3 +68,52 @@ def stored_forms(definition: Definition) -> tuple[Definition, ...]:
     """Return what the command that gives this definition may have stored. Up to 0.4, there is no `fixed_startup`."""
     unmarked = replace(definition.supervision, fixed_startup=False)
     return definition, replace(definition, supervision=unmarked)
+
+
+def without_former_warnings(entry: Fitness) -> Fitness:
+    """Return an entry of release 0.6 whose `units` alone say why the service needs fencing."""
+    former = [one for one in entry.conditions if one.kind in _UNFENCED_KINDS]
+    if not former:
+        return entry
+    outside = {one.subject for one in former if one.kind == "outside-work"}
+    units = tuple(replace(unit, escapes=True) if unit.name in outside else unit for unit in entry.units)
+    return replace(entry, units=units, conditions=tuple(one for one in entry.conditions if one not in former))
+
+
+def without_former_hazards(answer: Assessment) -> Assessment:
+    """Do the same for an answer of release 0.6, which repeats some of its warnings as reasons for a refusal."""
+    former = {one.text for one in answer.warnings if one.kind in _UNFENCED_KINDS}
+    warnings = tuple(one for one in answer.warnings if one.text not in former)
+    return replace(answer, warnings=warnings, hazards=tuple(text for text in answer.hazards if text not in former))
+
+
+def accepts(acknowledged: Collection[str], unit: ManagedUnit, *, is_fenced: bool) -> bool:
+    """Return whether an acknowledgement of release 0.6 covers the reason for which a unit has the warning UNFENCED."""
+    covering = ["escapes"]
+    if unit.may_return:
+        # That one has never stood in for fencing.
+        covering += ["unguarded"] if is_fenced else []
+    elif unit.disk or unit.needs_stop_command:
+        covering += ["mount", "stop-command"]
+    else:
+        covering += ["mount", "guest", "outside-work"]
+    return any(f"{kind}:{unit.name}" in acknowledged for kind in covering)
+
+
+def former_ids(warning: str) -> set[str]:
+    """Return the ids under which release 0.6 may have stored the acknowledgement of a warning."""
+    kind, _, unit = warning.partition(":")
+    return {f"{former}:{unit}" for former in _UNFENCED_KINDS} if kind == kinds.UNFENCED else set()
+
+
+def with_named_mounts(written: Collection[str], stored: Collection[str]) -> set[str]:
+    """Replace the id for all mounts in a file of services by those that it has covered. Without any, it stays."""
+    mounts = {warning for warning in stored if kinds.kind_of(warning) == "mount"}
+    if _ALL_MOUNTS in written and mounts:
+        return mounts.union(written) - {_ALL_MOUNTS}
+    return set(written)
+
+
+def lacks_fencing(record: OwnerRecord) -> bool:
+    """Return whether a record's mode is manual because a unit lacks fencing."""
+    return record.escapes or record.unfenced_disk

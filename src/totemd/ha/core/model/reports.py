@@ -48,13 +48,13 @@ class ManagedUnit:
     origin: str = ""
     """Why it belongs to the service, such as "part of postgresql.service"; empty if it is listed by this name."""
     disk: bool = False
-    """Whether it mounts or activates a block device."""
+    """Whether it mounts or activates storage that two hosts can write."""
     missing: bool = False
     """Whether systemd cannot load it, so that `disk` says nothing."""
     escapes: bool = False
     """Whether its payload is known to run outside its cgroup."""
     needs_stop_command: bool = False
-    """Whether, apart from that, only its stop command may end what it has set up."""
+    """Whether, apart from that, only its stop command may end what it has set up for the service."""
     may_return: bool = False
     """Whether another supervisor is known to start its payload at a boot, and no guard can prevent that."""
     lifts_pin: bool = False
@@ -63,6 +63,8 @@ class ManagedUnit:
     """What the owner record should say about it."""
     dormant: tuple[str, ...] = ()
     """Its proposed payloads that have no guard here, and that a boot would start."""
+    outside_work: str = ""
+    """The evidence for `escapes`, as a clause."""
 
     @property
     def is_stateful(self) -> bool:
@@ -152,7 +154,7 @@ class Fitness:
     check_fails: bool = False
     """Whether the only bar is that the followed check fails, which is normal on a standby."""
     power_fenced: bool = False
-    """Whether the service relies on the node's fence device."""
+    """Whether the service relies on the node's fence device. Only the previous release reads it."""
     observation: StoredObservation = StoredObservation(Activity.UNKNOWN, UNEXAMINED.evidence)
     """`stray` follows from it."""
     unobserved: bool = False
@@ -185,6 +187,8 @@ class NodeReport:
     """The memory that the host has for services; 0 if unknown."""
     edition: int = 0
     """Numbers the writer's reports that may be amended; otherwise 0."""
+    is_virtual: bool = False
+    """Whether the host is a virtual machine. Release 0.6 does not say."""
 
     @property
     def release(self) -> Release:

@@ -9,7 +9,7 @@ from typing import TypeAlias
 from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.model.contradictions import contradictions, has_run_with, with_dependents
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, validate_name
-from totemd.ha.core.model.migrations import with_conditions
+from totemd.ha.core.model.migrations import with_conditions, without_former_warnings
 from totemd.ha.core.model.paths import AMENDMENTS, DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, amendment_path
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import Amendment, DeviceReport, Fitness, NodeReport
@@ -20,6 +20,10 @@ from totemd.ownership.states import State
 from totemd.record import replace
 
 Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
+
+
+def _upgraded(entry: Fitness) -> Fitness:
+    return without_former_warnings(with_conditions(entry))
 
 
 class ParsedFile:
@@ -46,7 +50,7 @@ class ParsedFile:
                 self.document = decode(OwnerRecord, data)
             elif directory == NODES and self.name.isdigit():
                 self.document = report = decode(NodeReport, data)
-                self.fitness = {one.name: with_conditions(one) for one in report.services}
+                self.fitness = {one.name: _upgraded(one) for one in report.services}
             elif directory == AMENDMENTS:
                 self.document = decode(Amendment, data)
             elif directory == FENCE_DEVICES and self.name.isdigit() and self.name[0] != "0":
@@ -136,7 +140,7 @@ class Snapshot:
         for amendment in amendments:
             amendment.apply_to(entries)
         self.reports[nodeid] = replace(report, services=tuple(entries.values()))
-        self.fitness[nodeid] = {name: with_conditions(one) for name, one in entries.items()}
+        self.fitness[nodeid] = {name: _upgraded(one) for name, one in entries.items()}
 
     def _admit(self, files: list[ParsedFile]) -> None:
         """Decide which definitions are valid. `files` has the older ones first (OWN-37)."""

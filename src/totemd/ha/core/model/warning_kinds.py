@@ -2,14 +2,10 @@
 
 from typing import Final
 
-ESCAPES: Final = "escapes"
-"""The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
+UNFENCED: Final = "unfenced"
+"""The kind of warning about a unit that prevents an automatic takeover, for lack of proof that it has stopped."""
 UNGUARDED: Final = "unguarded"
 """The kind of warning about such a payload that cannot be identified, so that a second copy would go unnoticed."""
-MOUNT: Final = "mount"
-"""The kind of warning about a mount that no watchdog fences."""
-UNFENCED_DISK: Final = "unfenced-disk"
-"""In an acknowledgement, this stands for all of a service's warnings of that kind."""
 # The kinds of warning about an active unit that does not run, what a unit needs to start, and an address in use.
 FROZEN_UNIT: Final = "frozen"
 MISSING: Final = "missing"

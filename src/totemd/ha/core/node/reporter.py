@@ -76,8 +76,9 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
 class Reporter:
     """Keeps this node's report in the shared files up to date, with one write at a time."""
 
-    def __init__(self, me: Contender, host: Host, memory_mib: int = 0) -> None:
+    def __init__(self, me: Contender, host: Host, memory_mib: int = 0, *, is_virtual: bool = False) -> None:
         self._memory_mib = memory_mib
+        self._is_virtual = is_virtual
         self._me = me
         self._host = host
         self._path = f"{NODES}/{me.nodeid}"
@@ -184,6 +185,7 @@ class Reporter:
             version=__version__,
             memory_mib=self._memory_mib,
             edition=self._edition if self._may_amend else 0,
+            is_virtual=self._is_virtual,
         )
 
     def _compose(self) -> tuple[NodeReport, bytes]:

@@ -47,7 +47,9 @@ class Runner:
     A step visits only the services for which something has changed, and a poll only those that are `awake`.
     """
 
-    def __init__(self, me: Contender, host: Host, boot_id: str = "", memory_mib: int = 0) -> None:
+    def __init__(
+        self, me: Contender, host: Host, boot_id: str = "", memory_mib: int = 0, *, is_virtual: bool = False
+    ) -> None:
         self._turns = Turns(me.nodeid)
         self._cold_start = ColdStart()
         self._starts = StartQueue()
@@ -63,9 +65,10 @@ class Runner:
             MigrationQueue(self.workload_changed),
             self._destination,
             self._user_of,
+            is_virtual,
         )
         self._host = host
-        self._reporter = Reporter(me, host, memory_mib)
+        self._reporter = Reporter(me, host, memory_mib, is_virtual=is_virtual)
         self.services: dict[str, Service] = {}
         self.awake: dict[str, Service] = {}
         """All but the bystanders that wait for nothing. To these, a poll with the same reply means nothing."""

@@ -1,94 +1,155 @@
-"""Decides whether a service may outlast its deadline on a node, so that no wait makes a takeover safe."""
+"""Decides what proves that a lost owner has stopped a service, so that a standby may start it (OWN-14).
 
-from collections.abc import Collection, Iterator
-from enum import StrEnum
+At its deadline, an owner kills the cgroups of the service's units. The passing of that time is proof only if the kill
+ends the service, and no write to a shared disk can still be on its way. Any other unit needs fencing: a fence device,
+or a watchdog. A virtual machine's watchdog is paused together with its host, which then goes on writing, so it does not
+fence a disk. No fencing helps against a container or guest that is not named, because the next boot may start it.
 
+A unit without the fencing that it needs has the warning unfenced:UNIT. Only an administrator can then free the service,
+unless they have accepted that warning. All of this follows from the units as they are now, and nothing is remembered.
+"""
+
+import shlex
+from collections.abc import Collection
+from enum import Enum, auto
+
+from totemd.ha.core.model import migrations
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Fencing
-from totemd.ha.core.model.reports import Caveat, ManagedUnit
+from totemd.ha.core.model.payload_names import PayloadKind
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
-from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, UNGUARDED
-from totemd.ids import NodeId
+from totemd.ha.core.model.warning_kinds import UNFENCED, UNGUARDED
 from totemd.record import record
 
 
-class Hazard(StrEnum):
-    """Why a unit needs fencing by default. An administrator accepts one by the id VALUE:UNIT, if it has a warning."""
+class Proof(Enum):
+    """What a standby needs before it takes a service from a lost owner."""
 
-    GUEST = "guest"
-    """Its disks may be shared, and a host that was frozen goes on writing to them."""
-    STORAGE = MOUNT
-    ESCAPING = ESCAPES
-    STOP_COMMAND = "stop-command"
+    TIME = auto()
+    """The deadline has passed, and so has the timeout of any watchdog."""
+    POWER_OFF = auto()
+    """A fence device has confirmed that the owner is off (OWN-22)."""
+    ADMINISTRATOR = auto()
+    """Someone has declared the owner off, because it lacks fencing."""
+    ADMINISTRATOR_DESPITE_FENCING = auto()
+    """The same, because the owner's next boot may start a container or guest."""
 
 
 @record
-class Risks:
-    """The reasons for which a service on one node is not taken over after the usual wait."""
+class Machine:
+    """What matters about the host of a service."""
 
-    escapes: bool = False
-    """Killing the units may not end the payload, and nobody has accepted that (OWN-14)."""
-    needs_power_off: bool = False
-    """A takeover must wait until the host is off (OWN-22)."""
-    unfenced_disk: bool = False
-    """A hung unmount would leave two nodes writing to a disk, and nobody has accepted that (OWN-28)."""
-    may_return: bool = False
-    """The node's next boot would start the payload, and nobody has accepted that. Fencing does not help (OWN-14)."""
-
-    @property
-    def forbid_timed_takeover(self) -> bool:
-        return self.escapes or self.needs_power_off or self.unfenced_disk or self.may_return
+    has_fence_device: bool = False
+    is_virtual: bool = False
 
 
-def _hazards_of(unit: ManagedUnit) -> Iterator[Hazard]:
+def why_time_is_no_proof(unit: ManagedUnit) -> str:
+    """Return how a unit may outlast its service's deadline, as a clause; "" if it cannot."""
     payload = payload_of(unit.name)
-    if payload is Payload.GUEST:
-        yield Hazard.GUEST
-    if payload is Payload.FOREIGN or unit.escapes:
-        yield Hazard.ESCAPING
-    if payload is Payload.DEVICE or unit.disk or unit.name.endswith(".mount"):
-        yield Hazard.STORAGE
-    elif unit.needs_stop_command:
-        yield Hazard.STOP_COMMAND
+    if unit.may_return:
+        return f"{unit.name} starts a container or guest that is not named, and that the next boot may start again"
+    if unit.disk or payload is Payload.DEVICE:
+        return f"{unit.name} has a disk that two hosts can write"
+    # podman's images are the host's own, but the other two open whatever image their definition names.
+    if payload is Payload.GUEST and not unit.name.startswith("ha-podman@"):
+        return f"{unit.name} is a guest, whose disks may be shared"
+    if payload is Payload.FOREIGN:
+        return f"a kill of {unit.name} does not end what its agent has set up"
+    if unit.escapes:
+        return f"{unit.name} has work outside its cgroup ({unit.outside_work or 'another program runs its payload'})"
+    if unit.needs_stop_command:
+        return f"only its stop command ends {unit.name}"
+    return ""
+
+
+def _may_have_disk(unit: ManagedUnit, definition: Definition) -> bool:
+    """Return whether a unit may write to a shared disk. An agent or a stop command may be there to release one."""
+    if unit.disk or unit.needs_stop_command or payload_of(unit.name):
+        return True
+    return any(payload.kind is PayloadKind.LIBVIRT for payload in definition.named_payloads)
+
+
+def _watchdog_suffices(unit: ManagedUnit, definition: Definition, machine: Machine) -> bool:
+    return bool(definition.terms.watchdog_s) and not (machine.is_virtual and _may_have_disk(unit, definition))
+
+
+def _uses_device(definition: Definition, machine: Machine) -> bool:
+    """Return whether a takeover may wait for a power-off. If that is demanded, it waits even without a device."""
+    return definition.fencing == Fencing.POWER or (machine.has_fence_device and definition.fencing == Fencing.AUTO)
+
+
+def _is_fenced(unit: ManagedUnit, definition: Definition, machine: Machine) -> bool:
+    return _watchdog_suffices(unit, definition, machine) or _uses_device(definition, machine)
+
+
+def _needing_fencing(definition: Definition, units: Collection[ManagedUnit]) -> list[ManagedUnit]:
+    # The name of one of our templates tells enough, even before a node has examined the service.
+    by_name = {name: ManagedUnit(name) for name in definition.resources.units}
+    by_name |= {unit.name: unit for unit in units}
+    return list(filter(why_time_is_no_proof, by_name.values()))
+
+
+def unfenced_units(definition: Definition, units: Collection[ManagedUnit], machine: Machine) -> list[ManagedUnit]:
+    """Return the units that have the warning, whether or not it is accepted."""
+    needing = _needing_fencing(definition, units)
+    return [unit for unit in needing if unit.may_return or not _is_fenced(unit, definition, machine)]
+
+
+def is_accepted(unit: ManagedUnit, definition: Definition, machine: Machine) -> bool:
+    """Return whether an administrator has accepted a unit's warning."""
+    if f"{UNFENCED}:{unit.name}" in definition.acknowledged:
+        return True
+    return migrations.accepts(definition.acknowledged, unit, is_fenced=_is_fenced(unit, definition, machine))
+
+
+def required_proof(definition: Definition, units: Collection[ManagedUnit], machine: Machine) -> Proof:
+    """Return what a takeover needs if a host that has these units of a service is lost."""
+    unfenced = unfenced_units(definition, units, machine)
+    unaccepted = [unit for unit in unfenced if not is_accepted(unit, definition, machine)]
+    if any(unit.may_return for unit in unaccepted):
+        return Proof.ADMINISTRATOR_DESPITE_FENCING
+    if unaccepted:
+        return Proof.ADMINISTRATOR
+    if definition.fencing == Fencing.POWER:
+        return Proof.POWER_OFF
+    # A device is used even if the risk is accepted.
+    has_watchdog = all(_watchdog_suffices(unit, definition, machine) for unit in _needing_fencing(definition, units))
+    if _uses_device(definition, machine) and not has_watchdog:
+        return Proof.POWER_OFF
+    return Proof.TIME
+
+
+def warning_about(unit: ManagedUnit, service: str, definition: Definition, machine: Machine) -> Condition:
+    """Return the warning about one of `unfenced_units`, with all that would restore the automatic takeover."""
+    evidence = why_time_is_no_proof(unit)
+    change = f"totemctl service set {service}"
+    cure = "give each node a fence device with `totemctl fence set`"
+    if definition.fencing == Fencing.NONE:
+        cure += f" and run `{change} --fencing auto`"
+    if unit.may_return:
+        cure = f"name it with `{change} --payload KIND:NAME`"
+    elif machine.is_virtual and _may_have_disk(unit, definition):
+        evidence += ", and a watchdog does not fence that on a virtual machine"
+    else:
+        evidence += ", and there is no fencing"
+        cure = f"run `{change} --watchdog SECONDS`, or {cure}"
+    command = shlex.join(["totemctl", "service", "acknowledge", service, f"{UNFENCED}:{unit.name}"])
+    remedy = f"for an automatic takeover, {cure}; or accept that two nodes may have it at once with `{command}`"
+    return Condition(UNFENCED, unit.name, evidence, remedy=remedy)
+
+
+def why_unfenced(service: str, definition: Definition, units: Collection[ManagedUnit], machine: Machine) -> str:
+    """Return the text of the first warning that is not accepted, or ""."""
+    for unit in unfenced_units(definition, units, machine):
+        if not is_accepted(unit, definition, machine):
+            return warning_about(unit, service, definition, machine).text
+    return ""
 
 
 def accepts_second_copy(definition: Definition, unit: str) -> bool:
-    return any(f"{kind}:{unit}" in definition.acknowledged for kind in (UNGUARDED, ESCAPES))
+    return any(f"{kind}:{unit}" in definition.acknowledged for kind in (UNGUARDED, "escapes", UNFENCED))
 
 
 def returning_units(definition: Definition, units: Collection[ManagedUnit]) -> tuple[str, ...]:
-    """Return the units that cause `Risks.may_return`."""
     return tuple(unit.name for unit in units if unit.may_return and not accepts_second_copy(definition, unit.name))
-
-
-def risks_on(
-    nodeid: NodeId, definition: Definition, units: Collection[ManagedUnit], devices: Collection[NodeId]
-) -> Risks:
-    """Return the risks of a service that has `units` on a node. `devices` are the nodes that have a fence device."""
-    demands_power_off = definition.fencing == Fencing.POWER
-    may_return = bool(returning_units(definition, units))
-    if definition.terms.watchdog_s:
-        return Risks(needs_power_off=demands_power_off, may_return=may_return)
-
-    # The definition counts even before the node has examined it.
-    listed = map(ManagedUnit, definition.resources.units)
-    disks = (ManagedUnit(name, disk=True) for name in definition.disks_to_fence)
-    hazards = {(hazard, unit.name) for unit in (*units, *listed, *disks) for hazard in _hazards_of(unit)}
-    unaccepted = {hazard for hazard, name in hazards if f"{hazard}:{name}" not in definition.acknowledged}
-
-    fenceable = definition.fenceable_among(devices)
-    # A device is used even if the risk is accepted.
-    uses_device = nodeid in fenceable and bool(hazards)
-    # Once any node has a device, the administrator expects fencing on all.
-    expects_device = bool(fenceable) and bool(unaccepted)
-    return Risks(
-        escapes=Hazard.ESCAPING in unaccepted,
-        needs_power_off=demands_power_off or uses_device or expects_device,
-        unfenced_disk=definition.needs_fence_device and nodeid not in fenceable,
-        may_return=may_return,
-    )
-
-
-def is_lifted_by_fencing(warning: Caveat | Condition) -> bool:
-    """Return whether a warning only describes a hazard, so that a fenced service need not show it."""
-    return warning.kind in tuple(Hazard)

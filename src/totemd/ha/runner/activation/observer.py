@@ -8,16 +8,16 @@ from typing import Final
 from totemd.ha.core.model.conditions import Condition, Effect, first, if_any
 from totemd.ha.core.model.observation import UNEXAMINED, Observation, combine, unseen
 from totemd.ha.core.model.warning_kinds import STALLED_DISK
-from totemd.ha.runner import escapes, review
+from totemd.ha.runner import review
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
 from totemd.ha.runner.bus import SILENT
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.sources.source import Exposed, Source, Watched
-from totemd.ha.runner.supervisors.watch import NAMED
 from totemd.ha.runner.watches.drbd_watch import DrbdWatch
 from totemd.ha.runner.watches.mount_watch import MountWatch
+from totemd.ha.runner.watches.outside_work import OutsideWork
 from totemd.ha.runner.watches.payloads import PROBE_VALID_S
 from totemd.ha.runner.watches.stall_watch import StallWatch
 from totemd.host.paths import path_exists
@@ -42,9 +42,10 @@ class Observer:
         self.guests = Attendant(
             host.nodeid, lambda: service.definition, lambda: service.state is State.STOPPED, changed
         )
+        self.outside_work = OutsideWork(results_changed)
         # Of two failures, the earlier source's is reported.
         own = self.stalls, self.mounts, self.drbd, self.guests, parts.units.payloads, parts.units.supervised
-        self._board = host.scheduler.board(own, results_changed)
+        self._board = host.scheduler.board((*own, self.outside_work), results_changed)
         self._reports = partial(host.reports, parts.name)
         self._has_scope = False
         self.seen = UNEXAMINED
@@ -118,7 +119,7 @@ class Observer:
         is_stopped = self._service.state is State.STOPPED
         inputs = [self._of_events, unseen(self._blindness, self.seen) if self._blindness else self.seen]
         for source, result in self._board.results.items():
-            if is_stopped or source is not units.payloads:
+            if is_stopped or source not in (units.payloads, self.outside_work):
                 inputs.append(result)
         if is_stopped:
             inputs.append(units.suspicion())
@@ -152,11 +153,7 @@ class Observer:
 
     def _warnings(self) -> Iterator[Condition]:
         units = self._parts.units
-        has_watchdog = bool(self._service.definition.terms.watchdog_s)
-        if not has_watchdog:
-            yield from (escapes.caveat(name, escapes.OBSERVED) for name in units.escaped)
-            yield from (escapes.caveat(name, NAMED) for name in units.supervised.named_units)
-        yield from review.caveats(units.scope, has_watchdog=has_watchdog)
+        yield from review.caveats(units.scope)
         yield from units.supervision_warnings()
         yield from self._parts.addresses.warnings
 

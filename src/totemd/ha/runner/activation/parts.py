@@ -7,6 +7,7 @@ from typing import Final, Protocol
 
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import Observation
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner.activation.environment import Environment
 from totemd.ha.runner.activation.presence import Leftover, Presence
 from totemd.ha.runner.activation.timers import Timers
@@ -62,6 +63,9 @@ class WorkloadView(Protocol):
 
     @property
     def is_active(self) -> bool: ...
+
+    @property
+    def units(self) -> tuple[ManagedUnit, ...]: ...
 
     async def enter(self, state: State, detail: str = "", seen: Observation | None = None) -> None:
         """Publish one of the phase's OUTCOMES, unless a call of `start`, `stop` or `kill` has overtaken it."""

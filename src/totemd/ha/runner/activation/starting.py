@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.placing.risks import accepts_second_copy
+from totemd.ha.core.placing.risks import Machine, Proof, accepts_second_copy, required_proof
 from totemd.ha.host_files import update
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
@@ -15,6 +15,7 @@ from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.unit_group import RECHECK_S
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
+from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
 
 EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
@@ -30,6 +31,14 @@ class Starter:
         self._stopper = stopper
         self.owes_addresses = False
         """Whether the addresses come last, and have yet to be added."""
+        self._allows_timed_takeover = False
+
+    def note_record(self, record: OwnerRecord | None) -> None:
+        """Take the owner record, as the shared files have it."""
+        allows_timed_takeover = record is not None and record.terms.allows_takeover
+        if allows_timed_takeover != self._allows_timed_takeover:
+            self._allows_timed_takeover = allows_timed_takeover
+            self._parts.units.wake()
 
     async def run(self) -> str:
         """Start what is not active yet. Return why that has failed, or ""."""
@@ -118,6 +127,9 @@ class Starter:
 
     async def _before_unit(self) -> None:
         await self._observer.watch_mounts()
+        while self._awaits_record():
+            await self._service.enter(State.STARTING, "the other nodes have yet to learn that it needs fencing")
+            await self._parts.units.wait(RECHECK_S)
         # OWN-42: after a power cut, this host might start a container that has no guard yet.
         while self._awaits_pin():
             await self._service.enter(State.STARTING, "it is being pinned to this node until its payload is confirmed")
@@ -126,6 +138,12 @@ class Starter:
     def _awaits_pin(self) -> bool:
         units = self._parts.units.supervised.unrecorded_pins()
         return not all(accepts_second_copy(self._service.definition, unit) for unit in units)
+
+    def _awaits_record(self) -> bool:
+        """Return whether the record must change first, because `_prepare` has found an edited unit (OWN-14)."""
+        machine = Machine(is_virtual=self._parts.host.is_virtual)
+        proof = required_proof(self._service.definition, self._service.units, machine)
+        return self._allows_timed_takeover and proof is not Proof.TIME
 
     @contextmanager
     def _before_deadline(self) -> Iterator[None]:

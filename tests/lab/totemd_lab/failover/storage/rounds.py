@@ -15,7 +15,7 @@ from totemd_lab.booted.shared_disk import DEVICE, mount_unit
 from totemd_lab.failover.graphs import DAEMON, Service
 from totemd_lab.failover.rounds import judged
 from totemd_lab.failover.storage.servers import ADDRESS, DATA, SERVERS, Server
-from totemd_lab.failover.storage.steps import MOUNT, STEPS, UNFENCED, apply
+from totemd_lab.failover.storage.steps import MOUNT, NEIGHBOUR, STEPS, apply
 from totemd_lab.failover.storage.users import USERS
 from totemd_lab.judges.disks import DiskJudge
 from totemd_lab.judges.services import Judge
@@ -92,10 +92,13 @@ def _describe(drawn: Round, server: Server) -> Service:
 
 def _add(judge: Judge, service: Service) -> None:
     """Add the service, after one without a disk. Accept the lack of a watchdog only if a failover needs that."""
-    units = ["neighbour.service"]
+    units = [NEIGHBOUR]
     judge.add([Service("neighbour", units, units, files={units[0]: DAEMON, **service.files})])
     _, output = judge.cluster.nodes[0].run("sh", "-c", f"{service.add_command} --dry-run")
-    if "without fencing" in output:
-        service.options += f" --acknowledge {UNFENCED}"
+    if f"[unfenced:{MOUNT}]" in output:
+        service.options += f" --acknowledge unfenced:{MOUNT}"
+    elif "without fencing" in output:
+        # The id in release 0.6.
+        service.options += " --acknowledge unfenced-disk"
     print(f"  {service.add_command}", flush=True)
     judge.add([service])

@@ -10,21 +10,33 @@ from random import Random
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
-from totemd_lab.booted.shared_disk import DEVICE
-from totemd_lab.failover.steps import Step
+from totemd_lab.booted.shared_disk import DEVICE, mount_unit
+from totemd_lab.failover.steps import UNFENCED_S, Step
 from totemd_lab.failover.storage import users
 from totemd_lab.failover.storage.servers import DATA
 from totemd_lab.judges.disks import DiskJudge
 from totemd_lab.judges.services import Violation
 
 MOUNT = "srv-data.mount"
-UNFENCED = "unfenced-disk"
+NEIGHBOUR = "neighbour.service"
+"""The unit of a second service, which has no disk."""
 SPREAD_S = 20
 """The longest time between the poweroffs of two hosts."""
 _SHUTDOWN_S = 100
 """How long a shutdown may take, beyond the server's stop. It includes the owner's wait for other hosts to follow."""
 _NOTICE_S = 5
 """How long after the beginning of its shutdown a host may still mount the disk."""
+_LENT = "/srv/lent"
+_BY_HAND = (
+    f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=mount --mkdir {DEVICE} {_LENT}\nExecStop=umount {_LENT}\n"
+)
+_LENDING = f"{NEIGHBOUR}.d/lent.conf"
+_EDITS = (
+    {"srv-lent.mount": mount_unit(_LENT), _LENDING: f"[Unit]\nRequiresMountsFor={_LENT}\n"},
+    {"lent.service": _BY_HAND, _LENDING: "[Unit]\nWants=lent.service\n"},
+    {_LENDING: f"[Service]\nExecStartPre=mount --mkdir {DEVICE} {_LENT}\nExecStopPost=umount {_LENT}\n"},
+)
+_WATCHDOG_S = 6
 
 
 class DiskStep(Step):
@@ -161,7 +173,7 @@ class DiskStep(Step):
 
     def stuck_cut(self) -> None:
         """The owner is cut off and cannot unmount, as when IO hangs: the lab holds the mount, out of its reach."""
-        if UNFENCED in self.service.options:
+        if "--acknowledge unfenced" in self.service.options:
             print("  only a cut: the administrator has accepted this risk", flush=True)
             self.cut()
             return
@@ -174,6 +186,58 @@ class DiskStep(Step):
             self.host.kill()
             watchdog.expired = False
             self.judge.wait_running(others(self.owner))
+
+    def mount_by_hand(self) -> None:
+        """A listed unit mounts the disk with its own commands."""
+        self._lend_disk({"lent.service": _BY_HAND}, "--unit lent.service")
+
+    def edit_to_mount(self) -> None:
+        """A unit is edited to need the disk, which no command of totemd sees."""
+        self._lend_disk(self.random.choice(_EDITS), "")
+
+    def pause_virtual(self) -> None:
+        """The hosts are virtual machines, whose watchdogs stand still with them."""
+        self._present_hosts(is_virtual=True)
+        self._lend_disk(_EDITS[0], f"--watchdog {_WATCHDOG_S}", is_paused=True)
+
+    def _present_hosts(self, *, is_virtual: bool) -> None:
+        for node, watchdog in self.data.watchdogs.items():
+            watchdog.present_host(is_virtual=is_virtual)
+            self.judge.command(node, "systemctl restart totemd-services")
+            self.cluster.wait_for_runner(node)
+
+    def _lend_disk(self, files: dict[str, str], options: str, *, is_paused: bool = False) -> None:
+        """Give the disk to the service that had none, whose owner then keeps it mounted. Nobody accepts that risk."""
+        # The nodes object that the stopped service has the same disk.
+        define = "totemctl service add neighbour --replace --force {} --unit " + NEIGHBOUR
+        self._service("stop")
+        self.cluster.install_units(files)
+        self.judge.command(self.standby, define.format(options))
+        self.judge.command(self.standby, "totemctl service restart neighbour")
+        self.judge.wait("not running", lambda: "" if self._disk_holders() else "the disk is not mounted")
+        (owner,) = self._disk_holders()
+        host = self.cluster.node(owner)
+        with self._booting([owner]), faults.cut_off(self.cluster, host):
+            with ExitStack() as stack:
+                stack.callback(os.close, os.open(host.path(_LENT), os.O_RDONLY))
+                if is_paused:
+                    host.pause()
+                self.judge.watch(UNFENCED_S + is_paused * 2 * _WATCHDOG_S)
+                host.pause()
+            host.kill()
+            self.data.watchdogs[owner].expired = False
+            self.judge.command(others(owner)[0], "totemctl service takeover neighbour --yes")
+            self.judge.command(others(owner)[0], "totemctl service start neighbour")
+        self.cluster.wait_for_runner(owner)
+        self.judge.command(owner, "totemctl service stop neighbour")
+        self.cluster.install_units({_LENDING: ""})
+        self.judge.command(owner, f"{define.format('')} && totemctl service start neighbour")
+        if is_paused:
+            self._present_hosts(is_virtual=False)
+        self._service("start")
+
+    def _disk_holders(self) -> list[str]:
+        return [node for node in NAMES if DEVICE in self.judge.held(node)]
 
     def leave(self) -> None:
         self._unguard(self.node, "totemctl cluster leave")
@@ -288,6 +352,7 @@ _PLANNED = (
 _FAULTS = (
     *(DiskStep.crash, DiskStep.stop_mount, DiskStep.unmount, DiskStep.io_errors, DiskStep.lose_disk),
     *(DiskStep.cut, DiskStep.short_cut, DiskStep.stuck_cut, DiskStep.cut_during_move, DiskStep.power_off),
+    *(DiskStep.mount_by_hand, DiskStep.edit_to_mount, DiskStep.pause_virtual),
     *(DiskStep.kill_runner, DiskStep.hang_runner),
 )
 STEPS: dict[str, Callable[[DiskStep], None]] = {
