@@ -17,7 +17,7 @@ import compiled_build
 import inherited
 import lanes
 import markers
-from reporting import FailuresAtOnce, FileTimes
+from reporting import Accelerators, FailuresAtOnce, FileTimes
 from totemd_lab import fork_server
 from totemd_lab.network.reservations import release_ports
 from totemd_lab.released import PREVIOUS_RELEASE, ROOT, NoHistoryError, extract_source
@@ -89,6 +89,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(Accelerators())
     if count := config.getoption("--file-times"):
         config.pluginmanager.register(FileTimes(count))
     if config.getoption("--failures-at-once") and not lanes.is_worker(config):

@@ -21,6 +21,7 @@ from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.runner.guests.qemu import (
+    accelerator,
     blueprint,
     hardware,
     jobs,
@@ -57,6 +58,7 @@ class Model:
     def __init__(self, world, incoming):
         self.world, self.memory, self.state = world, None, "inmigrate" if incoming else "prelaunch"
         self.may_have_run, self.overlays, self.plugged = False, world.overlays, "nic"
+        self.chosen = world.choose_accelerator()
         assert world.qemu is None, "two copies"
         world.qemu = self
 
@@ -69,6 +71,9 @@ class Model:
 
     def version(self):
         return self.world.version
+
+    def accelerator(self):
+        return self.chosen
 
     def writable_disks(self):
         return [self.world.disk_name]
@@ -126,8 +131,6 @@ class Model:
     def ask(self, command, arguments=None):
         if command == "query-jobs":
             return [{"id": ident, "type": "backup", "status": "running"} for ident in self.world.jobs]
-        if command == "query-kvm":
-            return {"enabled": True}
         if command == "job-cancel":
             return self.world.jobs.remove(arguments["id"])
         assert command == "quit"
@@ -171,6 +174,11 @@ class World:
         files.make_directory("/guests", may_exist=True)
         files.put(RUN, b"")
         self.define()
+        self.kvm = directory / "kvm"
+        self.kvm.touch()
+        self.forced = ""
+        """The accelerator that QEMU uses, whatever its command line says."""
+        monkeypatch.setattr(accelerator, "DEVICE", str(self.kvm))
         monkeypatch.setattr(lifecycle.Qemu, "launch", self._launch)
         monkeypatch.setattr(settings.shutil, "which", lambda program: program == "kvm")
         monkeypatch.setattr(state, "os", Patched(os, fsync=self.fsync))
@@ -182,6 +190,10 @@ class World:
     def _launch(self, directory, command, incoming):
         self.command = command
         return Model(self, incoming)
+
+    def choose_accelerator(self):
+        usable = [name for name in accelerator.choices(self.command) if name != "kvm" or self.kvm.exists()]
+        return self.forced or usable[0]
 
     def define(self, command="kvm"):
         self.files.put("/guests/vm.qemu", f"StateDirectory={self.shared}\n{command}".encode())
@@ -557,7 +569,7 @@ def test_an_edit_is_pending_until_the_next_cold_boot(world, edit, is_saved_first
         if world.qemu:
             world.save()
         assert world.start()
-        assert world.command == ("kvm", "-machine", "type=pc-q35-7.2")
+        assert world.command == ("kvm", "-machine", "accel=kvm", "-machine", "type=pc-q35-7.2")
         assert pending()
     world.qemu.end()
     world.define("kvm -m 2G")

@@ -10,34 +10,11 @@ from test_ha_qemu_live import MACHINE, hosts, program  # noqa: F401
 
 from totemd.client.files import FileEntry
 from totemd.documents import encode
-from totemd.ha.core.model.conditions import Effect
-from totemd.ha.runner.guests.qemu import emulation, locks, trial
+from totemd.ha.runner.guests.qemu import locks, trial
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
 
 pytestmark = pytest.mark.realtime
-
-
-@pytest.mark.parametrize(
-    ("command", "is_found"),
-    [
-        ("qemu -accel kvm -accel tcg", True),
-        ("qemu -accel accel=kvm,kernel-irqchip=on -accel tcg,thread=multi", True),
-        ("qemu -M q35,accel=kvm:tcg", True),
-        ("/usr/bin/kvm", True),
-        ("kvm -accel tcg", False),
-        ("qemu -accel tcg -accel kvm", False),
-        ("qemu -enable-kvm", False),
-        ("qemu", False),
-    ],
-)
-def test_only_a_fall_back_from_kvm_is_reported(tmp_path, monkeypatch, command, is_found):
-    monkeypatch.setattr(emulation, "DEVICE", str(tmp_path / "kvm"))
-    words = command.split()
-    assert [one.effect for one in emulation.of_standby("vm", words)] == [Effect.LAST_RESORT] * is_found
-    assert [one.id for one in emulation.of_running("vm", words, has_kvm=False)] == ["emulated:vm"] * is_found
-    (tmp_path / "kvm").touch()
-    assert not [*emulation.of_standby("vm", words), *emulation.of_running("vm", words, has_kvm=True)]
 
 
 @pytest.mark.root

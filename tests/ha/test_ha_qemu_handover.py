@@ -69,6 +69,7 @@ class Receiver(Model):
     def __init__(self, world, pid):
         self.world = world
         self.pid = pid
+        self.chosen = world.choose_accelerator()
         self.memory = None
         self.state = "inmigrate"
         self.may_have_run = False
@@ -134,6 +135,7 @@ class Nodes(World):
         return self.receivers[pid]
 
     def launch(self, directory, command, incoming):
+        self.command = command
         return Model(self, incoming)
 
     def _killable(self, function):
@@ -711,7 +713,7 @@ def test_a_guest_that_release_0_5_has_started_moves_live_without_its_definition(
     nodes.files.remove(RUNNING)
     nodes.files.remove("/guests/vm.qemu")
     nodes.migrate()
-    assert nodes.command == ("kvm", "-machine", "type=pc-q35-7.2")
+    assert nodes.command == ("kvm", "-machine", "accel=kvm", "-machine", "type=pc-q35-7.2")
     assert nodes.start_on(TARGET)
 
 
@@ -724,7 +726,7 @@ def test_an_order_without_published_settings_gets_the_definition_as_the_sources_
         nodes.migrate()
     nodes.define()
     nodes.migrate()
-    assert nodes.command == ("kvm", "-machine", "type=pc-i440fx-7.2")
+    assert nodes.command == ("kvm", "-machine", "accel=kvm", "-machine", "type=pc-i440fx-7.2")
 
 
 def test_a_receiver_whose_cpu_lacks_a_feature_gets_no_memory(nodes, monkeypatch):
@@ -792,7 +794,7 @@ def test_the_target_needs_room_and_an_address_of_its_own():
 
 
 def test_a_receiver_does_not_create_the_tap_device_of_another_program():
-    command = ["kvm", "-nic", "tap,ifname=vm0,script=no", "-nic", "tap,ifname=vm1", "-nic", "tap,script=no"]
+    command = ["kvm", "-nic", "tap,ifname=vm0,script=", "-nic", "tap,ifname=vm1", "-nic", "tap,script=no"]
     reception.check_taps(command, ["vm0"])
     with pytest.raises(Immovable, match="no tap device vm0"):
         reception.check_taps(command, ["lo"])

@@ -80,6 +80,7 @@ class Site:
 
     def boot(self, options=VIRTIO):
         text = f"StateDirectory={self.states} ShutdownTimeout=2 {self.hosts.program} {MACHINE}"
+        text += f" -accel {self.hosts.accelerator}"
         text += f" {guest.memory_option(32)} -serial file:@/log {options}"
         self.files.put("/guests/vm.qemu", text.replace("@", str(self.hosts.mount)).encode())
         self.hosts.settings = settings.read("vm")
@@ -441,23 +442,26 @@ def test_a_disk_that_was_grown_moves_live(site):
     site.hosts.resume(site.receiver, site.plan)
 
 
-@pytest.mark.parametrize("has_kvm", [False, True])
-def test_under_kvm_a_guest_that_was_loaded_paused_runs_before_its_next_save(site, monkeypatch, has_kvm):
+@pytest.mark.parametrize("accelerator", ["tcg", "kvm"])
+def test_under_kvm_a_guest_that_was_loaded_paused_runs_before_its_next_save(site, monkeypatch, accelerator):
+    if accelerator not in ("tcg", site.hosts.accelerator):
+        pytest.skip("no guest runs under KVM on this machine")
+    site.hosts.accelerator = accelerator
     ask = Qemu.ask
     commands = []
 
-    def with_kvm(qemu, command, *arguments):
+    def noting(qemu, command, *arguments):
         commands.append(command)
-        return {"enabled": has_kvm} if command == "query-kvm" else ask(qemu, command, *arguments)
+        return ask(qemu, command, *arguments)
 
     site.boot()
     site.qemu.ask("stop")
-    monkeypatch.setattr(Qemu, "ask", with_kvm)
+    monkeypatch.setattr(Qemu, "ask", noting)
     for _ in range(2):
         assert "cont" not in commands
         site.guest.stop(site.qemu, moving=True)
         site.qemu = site.guest.start(TOKEN)
         assert site.qemu.status() == "paused"
-    assert commands.count("cont") == has_kvm
+    assert commands.count("cont") == (accelerator == "kvm")
     site.qemu.unpause()
     site.hosts.counts_on()

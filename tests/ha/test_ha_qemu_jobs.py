@@ -9,10 +9,10 @@ from totemd.ha.runner.guests.qemu.jobs import Busy, Job
 pytestmark = [pytest.mark.root]
 
 JOBS = {
-    "running": ("drive-backup", {"speed": 1}),
-    "ready": ("drive-mirror", {}),
-    "pending": ("drive-backup", {"auto-finalize": False, "auto-dismiss": False}),
-    "concluded": ("drive-backup", {"auto-dismiss": False}),
+    "running": ("blockdev-backup", {"speed": 1}),
+    "ready": ("blockdev-mirror", {}),
+    "pending": ("blockdev-backup", {"auto-finalize": False, "auto-dismiss": False}),
+    "concluded": ("blockdev-backup", {"auto-dismiss": False}),
 }
 """By the status in which each remains."""
 
@@ -24,7 +24,7 @@ def site(hosts):  # noqa: F811
 
 def begin(site, qemu, status):
     command, more = JOBS[status]
-    qemu.ask(command, {"job-id": "j", "device": "virtio0", "target": str(site.mount / "copy"), "sync": "full", **more})
+    qemu.ask(command, {"job-id": "j", **site.job_target(qemu), **more})
     wait(lambda: qemu.ask("query-jobs")[0]["status"] == status)
 
 
@@ -40,6 +40,8 @@ def test_a_job_refuses_the_copy_until_it_is_cancelled_and_the_guest_keeps_its_im
     assert jobs.read(qemu) == (job,)
     assert jobs.end(qemu, site.runtime)
     assert qemu.drives() == drives
+    # The target is still open, but the next node need not have it.
+    assert qemu.writable_disks() == [str(site.mount / "boot.raw")]
     (line,) = jobs.cancelled("vm", site.runtime)
     assert str(job) in line
     assert not jobs.cancelled("vm", site.runtime)
@@ -65,7 +67,7 @@ def test_a_concluded_job_is_not_in_the_way(site):
 def test_a_job_that_begins_during_the_copy_ends_it_and_runs_on(site, status):
     qemu = site.boot()
     command, more = JOBS[status]
-    requests = [{"job-id": "j", "device": "virtio0", "target": str(site.mount / "copy"), "sync": "full", **more}]
+    requests = [{"job-id": "j", **site.job_target(qemu), **more}]
 
     def report(_):
         if requests:

@@ -19,22 +19,14 @@ from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd_lab import guest
-from totemd_lab.booted import ROOT
+from totemd_lab import qemu as lab_qemu
 
 pytestmark = [pytest.mark.root]
 
 KEY = bytes(range(32))
 MIB = 1 << 20
-MACHINE = "-machine pc-q35-7.2 -accel tcg -nodefaults -display none"
+MACHINE = "-machine pc-q35-7.2 -nodefaults -display none"
 VIRTIO = "-drive file=@/boot.raw,format=raw,if=virtio"
-WRAPPER = """\
-#!/bin/sh
-libraries={root}/usr/lib/x86_64-linux-gnu
-loader=$libraries/ld-linux-x86-64.so.2
-[ -e $loader ] || loader=/lib64/ld-linux-x86-64.so.2
-QEMU_MODULE_DIR=$libraries/qemu exec $loader --library-path $libraries:{root}/lib/x86_64-linux-gnu \\
-    {root}/usr/bin/qemu-system-x86_64 -L {root}/usr/share/qemu -L {root}/usr/share/seabios "$@"
-"""
 SCRIBBLER = bytes.fromhex("fa b80010 8ed8 66ff060000 fec4 80fc90 75f2 ebed")
 """A boot sector that keeps incrementing a word in each of 128 pages, and never empties its TLB."""
 LIMITS = transfer.Limits(60)
@@ -54,14 +46,7 @@ def wait(condition):
 
 @pytest.fixture(scope="module", params=["qemu", "qemu-trixie"], ids=["debian12", "debian13"])
 def program(request, tmp_path_factory):
-    root = tmp_path_factory.mktemp("qemu")
-    subprocess.run([ROOT / "tests/lab/fetch-debs", request.param], check=True, timeout=300)
-    for package in (ROOT / "build/debs" / request.param).glob("*.deb"):
-        subprocess.run(["dpkg-deb", "-x", package, root], check=True, timeout=120)
-    path = root / "qemu"
-    path.write_text(WRAPPER.format(root=root))
-    path.chmod(0o755)
-    return path
+    return lab_qemu.unpack(request.param, tmp_path_factory.mktemp("qemu"))
 
 
 class Hosts:
@@ -70,6 +55,7 @@ class Hosts:
     def __init__(self, stack, program, root):
         self.stack = stack
         self.program = program
+        self.accelerator = lab_qemu.accelerator()
         self.mount = root / "mount"
         self.runtime = root / "run"
         self.mount.mkdir()
@@ -88,7 +74,8 @@ class Hosts:
         return self.stack.enter_context(closing(qemu))
 
     def launch(self, options=VIRTIO):
-        text = f"{self.program} {MACHINE} {guest.memory_option(32)} -serial file:@/log {options}"
+        machine = f"{MACHINE} -accel {self.accelerator} {guest.memory_option(32)}"
+        text = f"{self.program} {machine} -serial file:@/log {options}"
         text = text.replace("@", str(self.mount)).replace("%", str(self.runtime))
         self.settings = Settings(tuple(shlex.split(text)))
         return self.keep(Qemu.launch(self.runtime, self.settings.command, incoming=False))
@@ -98,6 +85,14 @@ class Hosts:
         qemu.unpause()
         self.counts_on()
         return qemu
+
+    def job_target(self, qemu, **target):
+        """Open a target as the manual does, and return the arguments of a job that copies the disk to it."""
+        with (self.mount / "copy").open("wb") as copy:
+            copy.truncate((self.mount / "boot.raw").stat().st_size)
+        file = {"driver": "file", "filename": str(self.mount / "copy")}
+        qemu.ask("blockdev-add", {"node-name": "copy", **({**target, "image": file} if target else file)})
+        return {"device": "virtio0", "sync": "full", "target": "copy"}
 
     def snapshot(self, qemu, name):
         qemu.ask("blockdev-snapshot-sync", {"device": "virtio0", "snapshot-file": str(self.mount / name)})
@@ -338,6 +333,7 @@ def test_the_guest_runs_on_after_a_failed_copy_and_can_move_later(hosts, monkeyp
 
 def test_a_guest_can_write_after_a_cancellation_just_before_qemu_gives_up_its_disks(hosts):
     # After the pause, QEMU takes commands while it waits for each emulated CPU in turn.
+    hosts.accelerator = "tcg"
     source = hosts.boot(f"{VIRTIO} -smp 32")
 
     def cancel(progress):
@@ -439,6 +435,7 @@ def test_a_busy_guest_meets_the_time_limit_or_is_throttled(hosts):
 
 
 def test_an_emulation_that_loses_writes_is_refused_with_advice_that_works(hosts):
+    hosts.accelerator = "tcg"
     (hosts.mount / "boot.raw").write_bytes((SCRIBBLER.ljust(510) + b"\x55\xaa").ljust(MIB))
 
     def low_memory(qemu):

@@ -6,7 +6,7 @@ import shlex
 import signal
 import threading
 from argparse import Namespace
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -15,6 +15,7 @@ from test_ha_qemu_live import VIRTIO, hosts, program  # noqa: F401
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
 from totemd.ha.runner.guests.qemu import commands, console, monitor, runtime
+from totemd.ha.runner.guests.qemu.process import Qemu
 
 pytestmark = [pytest.mark.root]
 
@@ -135,9 +136,13 @@ def test_the_guests_text_cannot_control_the_terminal(capsys):
     assert [line.isprintable() for line in lines] == [True] * 3
 
 
-def backup(site, **more):
-    arguments = {"device": "virtio0", "sync": "full", "target": str(site.mount / "copy"), **more}
-    return monitor.run_job(site.runtime, json.dumps({"execute": "drive-backup", "arguments": arguments}))
+def backup(site, speed=0, **target):
+    with closing(Qemu(site.runtime, runtime.read_pid(site.runtime))) as qemu:
+        arguments = {"speed": speed, **site.job_target(qemu, **target)}
+    try:
+        monitor.run_job(site.runtime, json.dumps({"execute": "blockdev-backup", "arguments": arguments}))
+    finally:
+        monitor.execute(site.runtime, '{"execute": "blockdev-del", "arguments": {"node-name": "copy"}}')
 
 
 def jobs_left(site):
@@ -147,9 +152,9 @@ def jobs_left(site):
 def test_a_job_is_awaited_and_its_failure_is_an_error(site):
     backup(site)
     assert (site.mount / "copy").read_bytes()[:512] == (site.mount / "boot.raw").read_bytes()[:512]
-    (site.mount / "rules").write_text('[inject-error]\nevent = "write_aio"\nerrno = "5"\n')
+    rules = [{"event": "none", "iotype": "write", "errno": 5}]
     with pytest.raises(OperatorError, match="the job has failed: Input/output error"):
-        backup(site, target=f"blkdebug:{site.mount}/rules:{site.mount}/copy", mode="existing", format="raw")
+        backup(site, driver="blkdebug", **{"inject-error": rules})
     assert jobs_left(site) == []
 
 

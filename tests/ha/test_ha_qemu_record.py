@@ -1,12 +1,11 @@
 """A guest moves and resumes as it runs, not as its definition reads. The store and both versions of QEMU are real."""
 
 import os
-import subprocess
 from contextlib import ExitStack
 
 import pytest
 from test_ha_qemu import TOKEN
-from test_ha_qemu_live import KEY, LIMITS, MIB, VIRTIO, WRAPPER, Hosts, connect
+from test_ha_qemu_live import KEY, LIMITS, MIB, VIRTIO, Hosts, connect
 
 from lonely_files import LonelyFiles
 from totemd.client import open_files
@@ -27,10 +26,12 @@ from totemd.ha.runner.guests.qemu import (
     transfer,
     trial,
 )
+from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.migrations import accelerator_in
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
 from totemd.record import replace
 from totemd_lab import guest
-from totemd_lab.booted import ROOT
+from totemd_lab import qemu as lab_qemu
 
 pytestmark = [pytest.mark.root]
 
@@ -44,16 +45,7 @@ OWNER = OwnerRecord(Contender("instance", 1, "machine"), Terms(), token=TOKEN)
 
 @pytest.fixture(scope="module")
 def programs(tmp_path_factory):
-    found = {}
-    for packages in (OLD, NEW):
-        root = tmp_path_factory.mktemp("qemu")
-        subprocess.run([ROOT / "tests/lab/fetch-debs", packages], check=True, timeout=300)
-        for package in (ROOT / "build/debs" / packages).glob("*.deb"):
-            subprocess.run(["dpkg-deb", "-x", package, root], check=True, timeout=120)
-        found[packages] = root / "qemu"
-        found[packages].write_text(WRAPPER.format(root=root))
-        found[packages].chmod(0o755)
-    return found
+    return {packages: lab_qemu.unpack(packages, tmp_path_factory.mktemp("qemu")) for packages in (OLD, NEW)}
 
 
 @pytest.fixture(scope="module")
@@ -91,8 +83,9 @@ class Site(Hosts):
         self.program.unlink(missing_ok=True)
         self.program.symlink_to(self.programs[packages])
 
-    def define(self, options):
-        text = f"StateDirectory=@ {self.program} -accel tcg -display none {guest.memory_option(32)} -serial file:@/log"
+    def define(self, options, accelerators="-accel tcg"):
+        text = f"StateDirectory=@ {self.program} {accelerators} -display none {guest.memory_option(32)}"
+        text += " -serial file:@/log"
         self.files.put(DEFINITION, f"{text} {options}".replace("@", str(self.mount)).encode())
 
     def start(self):
@@ -122,7 +115,7 @@ class Site(Hosts):
         carried = blueprint.find(self, "vm", source.settings.identity)
         self.settings = blueprint.resolved(carried)
         receiver, plan = self.receiver(self.qemu)
-        assert not hardware.cpu_fault(receiver, carried.hardware.cpu)
+        assert not blueprint.mismatch(receiver, carried)
         transfer.send(self.qemu, connect(receiver), KEY, LIMITS, lambda _: None)
         assert transfer.has_arrived(receiver, 10)
         header = self.guest._state(carried, source.started.run).describe(
@@ -205,6 +198,34 @@ def test_a_cpu_with_fewer_features_is_refused_by_the_trial_and_the_resume(site):
         site.start()
     site.install(OLD)
     site.resume()
+
+
+@pytest.mark.parametrize("packages", [OLD, NEW])
+@pytest.mark.parametrize("accelerators", ["-accel kvm -accel tcg,tb-size=16", "-machine accel=kvm:tcg"])
+def test_an_emulated_guest_stays_emulated_beside_kvm_until_it_boots(site, packages, accelerators):
+    site.install(packages)
+    site.define(f"{VIRTIO} -nodefaults", accelerators)
+    site.program.unlink()
+    hidden = "unshare --mount sh -c '[ ! -e /dev/kvm ] || mount --bind /dev/null /dev/kvm; exec \"$@\"' sh"
+    site.program.write_text(f'#!/bin/sh\nexec {hidden} {site.programs[packages]} "$@"\n')
+    site.program.chmod(0o755)
+    site.start()
+    site.install(packages)
+    for step in (site.save, site.resume, site.move_live):
+        step()
+    assert site.qemu.accelerator() == "tcg"
+    site.qemu.end()
+    site.start()
+    assert site.qemu.accelerator() == site.accelerator
+
+
+@pytest.mark.parametrize("packages", [OLD, NEW])
+@pytest.mark.parametrize("cpu", ["Westmere", "max", "max,kvm=off"])
+def test_the_cpu_in_a_record_of_the_previous_release_tells_the_accelerator(site, packages, cpu):
+    for used in {"tcg", site.accelerator}:
+        command = [site.programs[packages], "-accel", used, "-cpu", cpu, "-nodefaults", "-display", "none"]
+        qemu = site.keep(Qemu.launch(site.new_directory(), command, incoming=False))
+        assert accelerator_in(hardware.read_cpu(qemu).features, cpu) == ("" if "kvm" in cpu else used)
 
 
 CDS = {

@@ -118,7 +118,7 @@ def test_a_receiver_leaves_the_files_and_the_traffic_of_the_source_alone():
     assert plan.command[2::2] == (
         "file,id=a,path=/shared/a,append=on",
         "file,path=/dev/null,id=b",
-        "tap,ifname=vm0,script=no,id=c",
+        "tap,ifname=vm0,script=,id=c",
         "socket,id=d,path=/run/receiver/files/d,server=on,logfile=/shared/d,logappend=on,wait=off",
     )
     assert json.loads(plan.chardevs[0].backend) == {"type": "file", "data": {"out": "/own/b", "append": True}}
@@ -194,7 +194,7 @@ class Scripted(Qemu):
         self.ending = ending
         self.asked = {}
         self.events = []
-        self.replies = {"query-status": {"status": status}, "query-kvm": {"enabled": True}}
+        self.replies = {"query-status": {"status": status}, "query-accelerators": {"enabled": "kvm"}}
 
     def ask(self, command, arguments=None, fds=()):
         self.asked[command] = arguments
@@ -289,7 +289,7 @@ def test_a_copy_is_void_if_the_drives_change_meanwhile(tmp_path, connection):
 
 def test_no_copy_begins_under_a_faulty_emulation(tmp_path, connection):
     qemu = Scripted(tmp_path, "completed")
-    qemu.replies["query-kvm"] = {"enabled": False}
+    qemu.replies["query-accelerators"] = {"enabled": "tcg"}
     qemu.replies["query-version"] = {"qemu": {"major": 7, "minor": 2}}
     qemu.replies["query-memdev"] = [{"size": 1 << 30}]
     with pytest.raises(QemuError, match="-m 1048584K"):

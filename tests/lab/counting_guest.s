@@ -52,7 +52,10 @@ tick:
     out %al, $0x20
     popa
 spurious:
-    iret
+    # Like iret, which KVM cannot emulate. On a host without hardware virtualization, it emulates all of this guest.
+    push 8(%esp)
+    popf
+    ret $8
 
 read_request:
     .word 16, PROGRAM_SECTORS, 0x7e00, 0

@@ -1,6 +1,7 @@
-"""The plugins behind pytest's options `--file-times` and `--failures-at-once`."""
+"""The plugins that add to pytest's output."""
 
 import os
+import sys
 from collections import defaultdict
 
 import pytest
@@ -56,3 +57,26 @@ class FileTimes:
         terminalreporter.section(f"all files: {sum(self.cpu.values()):.0f}s CPU, {sum(self.wall.values()):.0f}s wall")
         for file in sorted(self.cpu, key=self.cpu.__getitem__, reverse=True)[: self.count]:
             terminalreporter.line(f"{self.cpu[file]:7.1f}s CPU {self.wall[file]:7.1f}s wall  {file}")
+
+
+class Accelerators:
+    """Says whether the lab's guests have got KVM, if a test has asked. Each report carries that from its worker."""
+
+    def __init__(self) -> None:
+        self.names: set[str] = set()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self):
+        report = yield
+        qemu = sys.modules.get("totemd_lab.qemu")
+        if qemu and qemu.accelerator.cache_info().currsize:
+            report.accelerator = qemu.accelerator()
+        return report
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if name := getattr(report, "accelerator", ""):
+            self.names.add(name)
+
+    def pytest_terminal_summary(self, terminalreporter) -> None:
+        if self.names:
+            terminalreporter.line(f"the guests' accelerator, unless a test names one: {', '.join(sorted(self.names))}")

@@ -1,13 +1,18 @@
 """What follows from a guest that would run emulated, or whose memory does not load."""
 
+import pytest
 from test_ha_migration import Site, fail_back
 from test_ha_observation import findings, status
 
+from totemd.documents import encode
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.observation import Observation
+from totemd.ha.core.model.paths import NODES
 from totemd.ha.core.model.reports import Exposure
 from totemd.ha.core.model.warning_kinds import EMULATED, UNLOADABLE_STATE
 from totemd.ownership.states import State
+from totemd.record import replace
+from totemd.releases import PREVIOUS
 
 
 def with_emulation(*nodeids):
@@ -38,6 +43,15 @@ def test_without_kvm_on_any_node_the_standbys_are_ready_even_for_failback():
     assert findings(site) == ["service_failover.warning"]
     fail_back(site)
     assert site.source.target == 2
+
+
+@pytest.mark.parametrize(("emulating", "target"), [((1,), 3), ((1, 2, 3), 2), ((), 2)])
+def test_the_previous_release_gets_no_emulated_guest_if_it_has_kvm(emulating, target):
+    site = with_emulation(*emulating)
+    site.put(f"{NODES}/2", encode(replace(site.snapshot.reports[2], version=f"{PREVIOUS}.0")))
+    assert ("upgrade the node" in status(site).nodes[1].problem) == (target == 3)
+    site.drain(1)
+    assert site.source.target == target
 
 
 def test_memory_is_called_unloadable_once_no_node_is_left_to_try():

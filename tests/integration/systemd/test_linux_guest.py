@@ -16,8 +16,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import pytest
 from test_virtual_machines import PAGE, Hypervisors, steps_for_this_qemu
 
-from totemd_lab import linux_guest
-from totemd_lab.booted import ROOT
+from totemd_lab import linux_guest, qemu
+from totemd_lab.booted import NAMES, ROOT
 from totemd_lab.console import Step, blocks, steps
 from totemd_lab.places import Bridge, Namespace, Process, run
 
@@ -31,7 +31,7 @@ class LinuxSite(Hypervisors):
     """Hosts whose bridges are connected to each other, and to the client."""
 
     def __init__(self, stack, shared, image):
-        super().__init__(stack, shared)
+        super().__init__(stack, shared, with_kvm=NAMES if qemu.has_kvm_for_linux() else ())
         self._connection = stack.enter_context(ExitStack())
         switch = stack.enter_context(closing(Bridge("eth1")))
         self._client = stack.enter_context(closing(Namespace(mounts=())))

@@ -20,7 +20,7 @@ from itertools import pairwise
 
 import pytest
 
-from totemd_lab import faults, guest
+from totemd_lab import faults, guest, qemu
 from totemd_lab.booted import NAMES, ROOT, BootedCluster, Image, others
 from totemd_lab.booted.image import is_debian12
 from totemd_lab.console import Step, steps
@@ -40,14 +40,14 @@ ip link add br0 up type bridge
 QEMU = "/usr/bin/qemu-system-x86_64"
 WRAPPER = "/usr/local/bin/qemu-system-x86_64"
 MONITOR = re.search(r"`(-monitor .*?)`", PAGE.read_text())[1]
-SAVED = "-m 1G" if is_debian12() else "-readconfig /dev/null"
-"""With this option, a move saves and resumes the guest. A round size has that effect only before QEMU 9."""
+SAVED = "-readconfig /dev/null"
+"""With this option, a move saves and resumes the guest."""
 MOVES = int(os.environ.get("TOTEMD_GUEST_MOVES", "14"))
 SEED = int(os.environ.get("TOTEMD_GUEST_SEED", "1"))
 
 
 def for_this_qemu(text):
-    """Follow the note of docs/troubleshooting.md for an old QEMU without KVM, which Debian 12's hosts have here."""
+    """Follow the note of docs/troubleshooting.md for an old QEMU without KVM, which Debian 12's hosts may have."""
     if not is_debian12():
         return text
     return re.sub(r"-m (\d+)G", lambda size: guest.memory_option(int(size[1]) * 1024), text)
@@ -58,9 +58,9 @@ def steps_for_this_qemu(commands):
 
 
 class Hypervisors(BootedCluster):
-    """A cluster with a shared disk, on which the guest's disk is ready."""
+    """A cluster with a shared disk, on which the guest's disk is ready. The hosts `with_kvm` get KVM if it works."""
 
-    def __init__(self, stack, shared, failure_timeout_s=3):
+    def __init__(self, stack, shared, failure_timeout_s=3, with_kvm=NAMES):
         self.shared = shared
         guest.build_disk(shared / "vm1.raw")
         (shared / "vm1.log").touch()
@@ -68,6 +68,8 @@ class Hypervisors(BootedCluster):
         stack.enter_context(self)
         for host in self.nodes:
             host.add_fuse()
+            if host.name in with_kvm and qemu.has_kvm():
+                host.add_kvm()
         self.create_cluster(NAMES, failure_timeout_s)
         self.shell("hake", "totemctl files wait")
         self.guests = Programs(stack, {"vm1": f"^{UNIT} qemu-system"})
@@ -680,7 +682,7 @@ def test_a_trial_leaves_the_files_of_the_running_guest_alone(site):
         "-drive file=/srv/guests/c.raw,format=raw,if=none,id=c,auto-read-only=off -device virtio-blk,drive=c,addr=10",
         "-serial file:/srv/guests/second.log -qmp unix:/srv/guests/qmp,server,nowait -D /srv/guests/debug.log",
         "-drive if=none,id=empty,media=cdrom -device ide-cd,drive=empty",
-        "-netdev tap,id=t,script=no -device virtio-net,netdev=t -vnc unix:/srv/guests/vnc",
+        "-netdev tap,id=t,script= -device virtio-net,netdev=t -vnc unix:/srv/guests/vnc",
     )
     target, third = others(node)
     # There, any attempt to open a file for writing fails the trial.

@@ -41,6 +41,7 @@ class Model:
             "query-status": {"status": self.status},
             "query-version": {"qemu": {"major": 7, "minor": 2}},
             "query-named-block-nodes": [{"file": self.disk, "ro": False, "drv": "raw"}],
+            "query-accelerators": {"enabled": "tcg"},
             "query-kvm": {"enabled": False},
             "human-monitor-command": "",
             "query-block": [

@@ -28,3 +28,14 @@ def disk_difference(saved: Sequence[str], opened: Sequence[str]) -> str:
     if list(saved) == list(opened):
         return ""
     return f"it was saved with {', '.join(saved)}, but QEMU has opened {', '.join(opened)}"
+
+
+def accelerator_in(cpu_features: Sequence[str], cpu_option: str) -> str:
+    """Return the accelerator that a guest's recorded CPU implies, or "". Release 0.6 records none.
+
+    Only KVM gives an x86 guest the features that are named after it, and only the option -cpu can hide them.
+    """
+    if any(name.startswith("kvm") for name in cpu_features):
+        return "kvm"
+    may_hide_kvm = "kvm" in cpu_option.partition(",")[2]
+    return "tcg" if cpu_features and not may_hide_kvm else ""

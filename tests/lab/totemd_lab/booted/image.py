@@ -78,6 +78,7 @@ while read -r device; do
     mount --bind "/dev/$device" "dev/$device"
 done <lab/devices
 [ ! -e "$OUT/fuse" ] || mknod -m 666 dev/fuse c 10 229
+[ ! -e "$OUT/kvm" ] || mknod -m 600 dev/kvm c 10 232
 : >dev/console
 mount --bind "$OUT/console" dev/console
 if [ ! -e "$WORK/installed" ]; then

@@ -63,6 +63,11 @@ class BootedNode(Host):
         (self.out / "fuse").touch()
         run(self, ["mknod", "-m", "666", "/dev/fuse", "c", "10", "229"])
 
+    def add_kvm(self) -> None:
+        """Create /dev/kvm, now and at later boots."""
+        (self.out / "kvm").touch()
+        run(self, ["mknod", "-m", "600", "/dev/kvm", "c", "10", "232"])
+
     def attach(self, disk: SharedDisk) -> None:
         """Give the host a shared disk, now and at later boots."""
         self.attachment = Attachment(disk.image)

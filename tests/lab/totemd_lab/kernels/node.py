@@ -98,7 +98,7 @@ class KernelNode(Host):
         words = ["-cpu", "kvm64", "-m", "768", "-accel", "tcg,tb-size=1024", "-initrd", str(self._image.initramfs)]
         for source, descriptor in descriptors.items():
             words += ["-chardev", f"socket,id={source},fd={descriptor}"]
-        words += ["-serial", "chardev:console", "-mon", "qemu,mode=control", "-device", "virtio-serial,max_ports=8"]
+        words += ["-serial", "chardev:console", "-qmp", "chardev:qemu", "-device", "virtio-serial,max_ports=8"]
         for port in PORTS:
             words += ["-device", f"virtserialport,chardev={port}"]
         for device, file in self.disks.items():
@@ -107,7 +107,7 @@ class KernelNode(Host):
                 f"id={Path(device).name},file={file},if=virtio,format=raw,cache=unsafe,file.locking=off",
             ]
         for link, port in enumerate((self.port, self.replication_port)):
-            words += ["-netdev", f"tap,id={port},ifname={port},script=no,downscript=no"]
+            words += ["-netdev", f"tap,id={port},ifname={port},script=,downscript="]
             words += ["-device", f"virtio-net,netdev={port},mac=52:54:00:00:0{link}:0{self.nodeid},romfile="]
         words += ["-virtfs", f"local,path={self._directory}/shared,mount_tag=shared,security_model=none"]
         identity = f"systemd.hostname={self.name} systemd.machine_id={self.nodeid:032x} net.ifnames=0"

@@ -230,7 +230,12 @@ class Eligibility:
     def _doubt(self, nodeid: NodeId, source: NodeId) -> str:
         """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""
         fitness = self._sightings.fitness[nodeid]
-        needed = self._sightings.fitness.get(source, fitness).exposure.qemu_version
+        at_source = self._sightings.fitness.get(source, fitness)
+        # Release 0.6 ignores the accelerator in a guest's record; this goes with the next release.
+        is_previous = self._sightings.reports[nodeid].release <= PREVIOUS
+        if is_previous and _emulates(at_source.conditions) and not _emulates(fitness.conditions):
+            return f"release {PREVIOUS} could continue the emulated guest under KVM, where it hangs: upgrade the node"
+        needed = at_source.exposure.qemu_version
         if not (fitness.conditions or needed):
             return ""
         if failed := [one for one in fitness.conditions if one.kind == UNSTARTABLE]:

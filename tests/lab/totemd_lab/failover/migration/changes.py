@@ -92,8 +92,10 @@ def _plug_disk(scene: Scene) -> AbstractContextManager[None]:
 
 
 def _job(command: str, scene: Scene) -> AbstractContextManager[None]:
-    target = {"target": f"{IMAGES}/copy", "format": "raw"}
-    _told(command, {"device": "disk", "sync": "full", "speed": _SLOW_BYTES_PER_S, **target}, scene)
+    _typed("truncate -r disk copy", scene)
+    _told("blockdev-add", {"node-name": "copy", "driver": "file", "filename": f"{IMAGES}/copy"}, scene)
+    arguments = {"job-id": "j", "device": "disk", "sync": "full", "speed": _SLOW_BYTES_PER_S, "target": "copy"}
+    _told(command, arguments, scene)
     assert scene.hosts.tell_qemu(scene.source, "query-block-jobs"), "the job is over already"
     return nullcontext()
 
@@ -203,8 +205,8 @@ CHANGES = {
     # QEMU refuses new devices during a migration.
     "plug-device": Change(partial(_told, "device_add", {"driver": "virtio-rng-pci", "bus": "bay"}), BETWEEN),
     "plug-disk": Change(_plug_disk, BETWEEN),
-    "job-backup": Change(partial(_job, "drive-backup")),
-    "job-mirror": Change(partial(_job, "drive-mirror")),
+    "job-backup": Change(partial(_job, "blockdev-backup")),
+    "job-mirror": Change(partial(_job, "blockdev-mirror")),
     "upgrade-target": Change(_UPGRADE_TARGET, BETWEEN),
     "upgrade-target-q35": Change(_UPGRADE_TARGET, BETWEEN, _ALIAS),
     "upgrade-all-q35": Change(_UPGRADE_ALL, BETWEEN, _ALIAS),

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 
-from totemd_lab import guest
+from totemd_lab import guest, qemu
 from totemd_lab.booted import NAMES, BootedCluster, BootedNode, Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
 from totemd_lab.booted.watchdog import Watchdog
@@ -33,7 +33,7 @@ ip link add br0 up type bridge
 echo allow br0 >/etc/qemu/bridge.conf
 """
 _COMMAND = f"""\
-qemu-system-x86_64 -machine pc-q35-7.2 -accel tcg -nodefaults -display none
+qemu-system-x86_64 -machine pc-q35-7.2 -nodefaults -display none
   -drive file={STORAGE}/vm1.raw,format=raw,if=virtio,cache=none
   -nic bridge,br=br0,model=virtio-net-pci,mac=52:54:00:00:02:0a
   -chardev file,id=console,path=/lab/shared/vm1.log,append=on -serial chardev:console
@@ -69,6 +69,8 @@ class GuestHosts(BootedCluster):
         for node in self.nodes:
             (node.out / "ticks").touch()
             node.add_fuse()
+            if qemu.has_kvm():
+                node.add_kvm()
             self._join_switch(node)
         self._install_qemu()
         self.create_cluster(NAMES, failure_timeout_s=2)
@@ -105,11 +107,12 @@ class GuestHosts(BootedCluster):
     def add_guest(self, memory_mib: int, dirty_mib_per_s: float, options: str = "") -> None:
         """Start the service vm1, whose guest fills its memory, and connect to it. `options` are for `service add`."""
         first = NAMES[0]
+        print(f"  the guest's accelerator is {qemu.accelerator()}", flush=True)
         guest.build_disk(self.shared / "vm1.raw", memory_mib - guest.RESERVED_MIB, dirty_mib_per_s)
         if self.own_mount:
             self.shell(first, f"mount {DEVICE} /mnt && cp /lab/shared/vm1.raw /mnt && umount /mnt")
             options += f" --unit {MOUNT}"
-        self.qemu_command = f"{_COMMAND}  {guest.memory_option(memory_mib)}\n"
+        self.qemu_command = f"{_COMMAND}  -accel {qemu.accelerator()} {guest.memory_option(memory_mib)}\n"
         define = "totemctl files wait && totemctl files mkdir -p /guests && cat >/etc/totemd/shared/guests/vm1.qemu"
         self.shell(first, define, f"StateDirectory={STORAGE}\n{self.qemu_command}")
         self.shell(first, f"totemctl service add vm1 {options} --unit {UNIT}")

@@ -17,8 +17,8 @@ from totemd.errors import OperatorError
 from totemd.ha.runner.guests.qemu import options, trial
 from totemd.ha.runner.guests.qemu.diskless import OWN_FILES, PLACEHOLDER, Immovable, Plan, Slot, describe
 from totemd.ha.runner.guests.qemu.drives import UNATTACHED
-from totemd.ha.runner.guests.qemu.hardware import Cpu
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.host.paths import find_paths
 from totemd.record import replace
 
@@ -50,7 +50,7 @@ def launch(plan: Plan) -> Qemu:
 def _raise_complaint(plan: Plan) -> None:
     """Repeat a failed launch to read its messages, which have gone to the journal. Raises Immovable."""
     try:
-        trial.build_machine(Path(plan.directory), plan.command, (), Cpu())
+        trial.build_machine(Path(plan.directory), plan.command, (), Settings(plan.command))
     except OperatorError as complaint:
         raise Immovable(str(complaint)) from None
 

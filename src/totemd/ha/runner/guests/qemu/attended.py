@@ -21,10 +21,10 @@ from totemd.ha.core.model.warning_kinds import DIVERTED, MISSING, PAUSED_GUEST, 
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
+    accelerator,
     blueprint,
     custody,
     diskless,
-    emulation,
     jobs,
     locks,
     mobility,
@@ -311,7 +311,7 @@ class AttendedGuest:
                     return self.result
                 try:
                     version = trial.run(self.directory, wanted, provided)
-                    self._verdict = _Result(tuple(emulation.of_standby(self.name, wanted.command)), version)
+                    self._verdict = _Result(tuple(accelerator.of_standby(self.name, wanted.command)), version)
                     holds_s = PASSED_TRIAL_S
                 except (OperatorError, OSError) as error:
                     if lacking(error):
@@ -353,7 +353,7 @@ class AttendedGuest:
             self.has_job = bool(guest.jobs)
             started = guest.started
             conditions = (*self._diversion(guest.note), *self._pause(qemu, started))
-            conditions += tuple(emulation.of_running(self.name, started.settings.command, has_kvm=guest.has_kvm))
+            conditions += tuple(accelerator.of_running(self.name, guest.settings.command, guest.settings.accelerator))
             # Without a saved state, any QEMU will do.
             version = qemu.version() if started.settings.state_directory else ()
             self._opened = uses.opened(qemu)

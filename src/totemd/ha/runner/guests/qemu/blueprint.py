@@ -12,10 +12,12 @@ from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import OperatorError
 from totemd.ha import definitions
 from totemd.ha.runner.guests import definition
-from totemd.ha.runner.guests.qemu import hardware, media, runs, settings
+from totemd.ha.runner.guests.qemu import accelerator, hardware, media, runs, settings
+from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.running import Running
 from totemd.ha.runner.guests.qemu.runs import Run
 from totemd.ha.runner.guests.qemu.settings import KIND, Hardware, Settings
+from totemd.ha.runner.migrations import accelerator_in
 from totemd.record import replace
 
 SUFFIX: Final = "running"
@@ -26,8 +28,16 @@ def resolved(wanted: Settings) -> Settings:
     """Return settings whose command builds the guest's machine on this host. Raises OperatorError or OSError."""
     chosen = wanted.hardware
     command = media.with_changes(wanted.command, chosen.media)
+    command = accelerator.with_only(command, wanted.accelerator)
     command = hardware.with_machine(command, chosen.machine)
     return replace(wanted, command=hardware.with_cpu(command, chosen.cpu))
+
+
+def mismatch(qemu: Qemu, wanted: Settings) -> str:
+    """Return why a new QEMU must not get the memory of a guest with these settings, or "". Raises OSError."""
+    if wanted.accelerator and (found := qemu.accelerator()) != wanted.accelerator:
+        return f"it runs with the accelerator {wanted.accelerator}, but QEMU on this node has chosen {found}"
+    return hardware.cpu_fault(qemu, wanted.hardware.cpu)
 
 
 def publish(files: Files, name: str, run: Run, running: Settings) -> None:
@@ -66,7 +76,9 @@ def read(files: Files, name: str) -> Settings | None:
         return None
     with suppress(InvalidDocument):
         stored = decode(Settings, text.encode())
-        return stored if stored.command else None
+        if stored.command:
+            implied = accelerator_in(stored.hardware.cpu.features, hardware.written_cpu(stored.command))
+            return replace(stored, accelerator=stored.accelerator or implied)
     return None
 
 
@@ -127,6 +139,6 @@ def pending_edit(name: str, running: Settings) -> str:
         raise
     except OperatorError:
         return f"{path} is missing or invalid, and the guest keeps the definition that it has booted with"
-    if edited == replace(running, hardware=Hardware()):
+    if edited == replace(running, hardware=Hardware(), accelerator=""):
         return ""
     return f"an edit of {path} is pending until the guest's next cold boot"

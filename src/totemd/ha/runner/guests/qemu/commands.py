@@ -57,7 +57,7 @@ def use_monitor(arguments: Namespace) -> int:
     if line.startswith("-"):
         raise WrongUsage(f"put {line.split()[0]} before the guest's name")
     if arguments.wait and not monitor.is_qmp(line):
-        raise WrongUsage('--wait needs a command in JSON, such as {"execute": "drive-backup", "arguments": {...}}')
+        raise WrongUsage('--wait needs a command in JSON, such as {"execute": "blockdev-backup", "arguments": {...}}')
     directory = _locate(arguments)
     if arguments.wait:
         with ExitStack() as stack:

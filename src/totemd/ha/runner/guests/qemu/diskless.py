@@ -323,7 +323,7 @@ class _Planner:
             return value
         interface = given.get("ifname") or f"tap{self._wanted.digest[:9]}{len(self.scripts)}"
         self.scripts.append((given["script"], interface))
-        return options.with_backend(f"tap,ifname={interface},script=no", value, "(?!(tap|type|ifname|script)$).*")
+        return options.with_backend(f"tap,ifname={interface},script=", value, "(?!(tap|type|ifname|script)$).*")
 
 
 def _short_enough(value: str) -> str:

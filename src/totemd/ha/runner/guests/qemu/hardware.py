@@ -101,21 +101,22 @@ def cpu_fault(qemu: Qemu, cpu: Cpu) -> str:
     return f"the CPU on this node lacks features that the guest has: {', '.join(lacking[:_NAMED_MAX])}{more}"
 
 
-def _written_cpu(command: Sequence[str]) -> str:
+def written_cpu(command: Sequence[str]) -> str:
+    """Return the value of the option -cpu that counts, or ""."""
     values = [option.value or "" for option in options.split(command[1:]) if option.name == "cpu"]
     return values[-1] if values else ""
 
 
 def has_open_cpu(command: Sequence[str]) -> bool:
     """Return whether the command leaves the CPU's features to the host."""
-    return _written_cpu(command).partition(",")[0] in _OPEN_MODELS
+    return written_cpu(command).partition(",")[0] in _OPEN_MODELS
 
 
 def with_cpu(command: Sequence[str], cpu: Cpu) -> tuple[str, ...]:
     """Return the command without the features that this host would add. Raises OperatorError or OSError."""
     if not (cpu.features and has_open_cpu(command)):
         return tuple(command)
-    parts = [_written_cpu(command)]
+    parts = [written_cpu(command)]
     parts += (f"{key}={value}" for key, value in zip(_SIGNATURE, cpu.signature, strict=True))
     parts += (f"{name}=off" for name in _known_features(command[0]) if name not in (*cpu.features, *_UNRECORDED))
     # The last -cpu counts.

@@ -25,7 +25,6 @@ from totemd.ha.runner.guests.qemu import (
     channel,
     complaints,
     diskless,
-    hardware,
     head_start,
     receiver_unit,
     runs,
@@ -190,7 +189,7 @@ class Keeper:
                 (self._directory / "pid").write_text(f"{qemu.pid}\n")
                 if qemu.version() < order.qemu_version:
                     raise Immovable("its QEMU is older")
-                if fault := hardware.cpu_fault(qemu, wanted.hardware.cpu):
+                if fault := blueprint.mismatch(qemu, wanted):
                     raise Immovable(fault)
                 offer = Reply(Verdict.DONE, "", assignment.address, listener.port, share.public_key, time.monotonic())
                 asker.send(encode(offer))

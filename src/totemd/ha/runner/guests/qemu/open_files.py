@@ -129,13 +129,28 @@ def names(blocks: Iterable[Mapping[str, Any]], nodes: Iterable[Mapping[str, Any]
     # Firmware travels with the memory, so a package may replace it.
     media = [one for one in blocks if "inserted" in one]
     media = [one for one in media if not (drives.is_flash(drives.parse(one)) and one["inserted"]["ro"])]
-    used = {os.path.basename(name) for one in media for name in _file_names(one["inserted"]["image"])}
+    used = _base_names(media)
     is_written: dict[str, bool] = {}
     for node in nodes:
         name = drives.given_name(node["file"])
         if node["drv"] in _LOCAL_DRIVERS and os.path.basename(name) in used and not _NAMELESS.fullmatch(name):
             is_written[name] = is_written.get(name, False) or not node["ro"]
     return tuple(Image(*entry) for entry in sorted(is_written.items()))
+
+
+def writable(blocks: Iterable[Mapping[str, Any]], nodes: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the names of the writable nodes, without the files that no drive uses, such as a backup's target."""
+    used = _base_names(one for one in blocks if "inserted" in one)
+
+    def may_be_used(name: str) -> bool:
+        path = drives.given_name(name)
+        return drives.is_url(path) or os.path.basename(path) in used
+
+    return sorted({node["file"] for node in nodes if not node["ro"] and may_be_used(node["file"])})
+
+
+def _base_names(media: Iterable[Mapping[str, Any]]) -> set[str]:
+    return {os.path.basename(name) for one in media for name in _file_names(one["inserted"]["image"])}
 
 
 def _file_names(description: object, key: str = "") -> Iterator[str]:

@@ -57,6 +57,7 @@ class Order:
     digest: str = ""
     identity: str = ""
     """That of the guest's settings. If those are not published, `digest` decides."""
+    accelerator: str = ""
     qemu_version: tuple[int, ...] = ()
     layout: str = ""
     """An encoded `Layout`."""

@@ -13,6 +13,7 @@ from typing import IO, Any, Final
 
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import open_files
+from totemd.ha.runner.guests.qemu.accelerator import KVM, TCG
 from totemd.ha.runner.guests.qemu.drives import Drive, is_url, parse
 
 CHUNK_BYTES: Final = 1 << 20
@@ -58,7 +59,7 @@ class Qemu:
             listener.bind(str(directory / "qmp"))
             listener.listen()
             options = ["-chardev", f"socket,id=totemd,fd={listener.fileno()},server=on,wait=off"]
-            options += ["-mon", "totemd,mode=control", "-S", *(("-incoming", "defer") if incoming else ())]
+            options += ["-qmp", "chardev:totemd", "-S", *(("-incoming", "defer") if incoming else ())]
             child = subprocess.Popen(
                 [command[0], *options, *command[1:]],
                 stdin=subprocess.DEVNULL,
@@ -161,9 +162,17 @@ class Qemu:
         found = self.ask("query-version")["qemu"]
         return found["major"], found["minor"]
 
+    def accelerator(self) -> str:
+        """Return the accelerator that runs the guest, such as "kvm"."""
+        try:
+            return str(self.ask("query-accelerators")["enabled"])
+        except Refusal:
+            # A QEMU that lacks that command has not deprecated this one.
+            return KVM if self.ask("query-kvm")["enabled"] else TCG
+
     def writable_disks(self) -> list[str]:
         """Return the paths or URLs of the images that the guest can write."""
-        return sorted({node["file"] for node in self.ask("query-named-block-nodes") if not node["ro"]})
+        return open_files.writable(self.ask("query-block"), self.ask("query-named-block-nodes"))
 
     def drives(self) -> tuple[Drive, ...]:
         """Return the drives that have a medium."""
@@ -247,7 +256,7 @@ class Qemu:
     def set_kvm_clock(self) -> None:
         """Let a paused guest run for an instant if it may not have since it was loaded, before a `save` (MIG-13)."""
         is_loaded = self.ask("query-migrate").get("status") == "completed"
-        if is_loaded and self.status() == "paused" and self.ask("query-kvm")["enabled"]:
+        if is_loaded and self.status() == "paused" and self.accelerator() == KVM:
             self.unpause()
             self.ask("stop")
 

@@ -16,7 +16,17 @@ from totemd.ha.core.guests.handover import Mention
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.memory import MIB, format_mib
 from totemd.ha.runner.guests.memory import memory_mib
-from totemd.ha.runner.guests.qemu import blueprint, diskless, hardware, options, receiver_unit, runs, runtime, settings
+from totemd.ha.runner.guests.qemu import (
+    accelerator,
+    blueprint,
+    diskless,
+    hardware,
+    options,
+    receiver_unit,
+    runs,
+    runtime,
+    settings,
+)
 from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 from totemd.ha.runner.guests.qemu.keeper import MESSAGE_BYTES_MAX, STORE_S, Assignment
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
@@ -32,6 +42,7 @@ _PERMANENT: Final = 0x80
 
 def admit(wanted: Settings, service: Definition, provided: Provided) -> Assignment:
     """Check that this host can receive a guest. Raises Immovable, OperatorError, OSError or TotemdClientError."""
+    accelerator.check_host(wanted.accelerator)
     if obstacle := diskless.obstacle(blueprint.resolved(wanted), provided):
         raise Immovable(obstacle)
     check_taps(wanted.command, [interface for _, interface in socket.if_nameindex()])
@@ -53,7 +64,7 @@ def check_taps(command: Sequence[str], interfaces: Sequence[str]) -> None:
             given = options.properties(value, "type")
             tap = given.get("ifname")
             if tap and given.get("script") in ("no", "") and tap not in interfaces:
-                raise Immovable(f"it has no tap device {tap} yet; create that at boot, or set it up with script=")
+                raise Immovable(f"it has no tap device {tap} yet; create that at boot, or give it a script")
 
 
 def check_room(command: Sequence[str], available_bytes: int | None) -> None:
@@ -88,7 +99,8 @@ def prepare(order: Order, service: Definition, provided: Provided) -> None:
     if note.mention(order.ident) is not Mention.INVITED:
         raise OperatorError("the move is over")
     receiver_unit.stop(order.guest)
-    assignment = admit(published or _as_defined(order), service, provided)
+    wanted = published or _as_defined(order)
+    assignment = admit(wanted.continued_with(order.accelerator), service, provided)
     receiver_unit.start(order.guest)
     (runtime.receiver_directory(order.guest) / "assignment").write_bytes(encode(assignment))
 

@@ -12,7 +12,7 @@ from totemd.client._files import Files
 from totemd.documents import decode, encode
 from totemd.ha.core.guests.handover import Start, Whereabouts, choose_start
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.guests.qemu import attachment, blueprint, hardware, receiver_unit, runs, runtime
+from totemd.ha.runner.guests.qemu import attachment, blueprint, receiver_unit, runs, runtime
 from totemd.ha.runner.guests.qemu.keeper import STAYS, Arrival, read_arrival
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, Ask, Order, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
@@ -84,7 +84,7 @@ class InFile:
         return launch(self._name, self._directory, self.settings, undo, incoming=True)
 
     def load(self, qemu: Qemu) -> None:
-        if fault := hardware.cpu_fault(qemu, self.settings.hardware.cpu):
+        if fault := blueprint.mismatch(qemu, self.settings):
             raise Unusable(fault)
         qemu.load(self._file.stream(self.header), stays_paused=self.header.paused)
 

@@ -25,7 +25,7 @@ class Running:
 
     started: Started
     settings: Settings
-    """The definition that it has booted with, and its present hardware."""
+    """The definition that it has booted with, and its present hardware and accelerator."""
     qemu_version: tuple[int, ...]
     status: str
     """Its run state in QEMU, such as "running"."""
@@ -36,7 +36,6 @@ class Running:
     images: Images
     """Its `read` gives the identity and size of each open file. That is left to the user, because it may hang."""
     jobs: tuple[Job, ...]
-    has_kvm: bool
     blocker: str
     """Why QEMU can neither migrate nor save it, or ""."""
 
@@ -74,7 +73,7 @@ def describe(qemu: Qemu, directory: Path) -> Running:
     started = _completed(qemu, directory)
     return Running(
         started=started,
-        settings=_with_present_media(qemu, started),
+        settings=replace(_with_present_media(qemu, started), accelerator=qemu.accelerator()),
         qemu_version=qemu.version(),
         status=qemu.status(),
         drives=qemu.drives(),
@@ -82,6 +81,5 @@ def describe(qemu: Qemu, directory: Path) -> Running:
         written=tuple(qemu.writable_disks()),
         images=qemu.images(),
         jobs=jobs.read(qemu),
-        has_kvm=qemu.ask("query-kvm")["enabled"],
         blocker=qemu.blocker(),
     )

@@ -62,6 +62,7 @@ class Handover:
             token=token,
             digest=running.digest_for(version),
             identity=running.identity,
+            accelerator=running.accelerator,
             qemu_version=version,
             layout=encode(diskless.describe(qemu)).decode().rstrip(),
             public_key=share.public_key,

@@ -12,9 +12,10 @@ from totemd.documents import encode
 from totemd.durations import Duration, InvalidDuration
 from totemd.errors import OperatorError
 from totemd.ha.runner.guests import definition
+from totemd.ha.runner.guests.qemu import accelerator
 from totemd.ha.runner.guests.qemu.hardware import Cpu, has_open_cpu, written_machine
 from totemd.ha.runner.guests.qemu.media import Change
-from totemd.record import record
+from totemd.record import record, replace
 
 KIND: Final = "qemu"
 SHUTDOWN_TIMEOUT_S: Final = 60
@@ -54,6 +55,8 @@ class Settings:
     """How long a state stays usable if a disk does not show whether it has been written."""
     hardware: Hardware = Hardware()
     """Empty until the guest has booted. `blueprint.resolved` puts it into the command."""
+    accelerator: str = ""
+    """Likewise. It is no part of the `identity`, because each order and each state names it."""
 
     @property
     def digest(self) -> str:
@@ -78,15 +81,20 @@ class Settings:
         """Return what a node without these settings compares with the definition's digest, to see if that will do."""
         return self.digest if self.is_as_defined(qemu_version) else self.identity
 
+    def continued_with(self, used: str) -> "Settings":
+        """Return the settings for memory that has run with this accelerator. Release 0.6 names none."""
+        return replace(self, accelerator=used or self.accelerator)
+
     def names(self, text: str) -> bool:
         """Return whether a path, an address or an option occurs in the command."""
         pattern = re.compile(rf"{re.escape(text)}(?![\w./-])")
         return any(pattern.search(word.replace(",,", ",")) for word in self.command)
 
     def check_host(self, absent: tuple[str, ...] = ()) -> None:
-        """Raise OperatorError if this host lacks QEMU, or a StateDirectory that is not below one of `absent`."""
+        """Raise OperatorError if this host lacks QEMU, KVM, or a StateDirectory that is not below one of `absent`."""
         if not shutil.which(self.command[0]):
             raise OperatorError(f"{self.command[0]} is not installed on this node")
+        accelerator.check_host(self.accelerator)
         if (path := self.state_directory) and not (f"{path}/".startswith(absent) or os.path.isdir(path)):
             raise OperatorError(f"the StateDirectory {path} does not exist on this node")
 

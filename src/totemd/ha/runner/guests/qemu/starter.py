@@ -136,7 +136,7 @@ class Starter(HostedGuest):
             wanted, header = self._find_published_state(note) or self._find_defined_state(note)
         except TotemdClientError as error:
             raise Unusable(f"{definition.path_of(blueprint.SUFFIX, self._name)} cannot be read: {error}") from None
-        return InFile(self._files, self._name, self._directory, wanted, header)
+        return InFile(self._files, self._name, self._directory, wanted.continued_with(header.accelerator), header)
 
     def _read_header(self, chosen: Settings, note: Note) -> Header | None:
         saved = self._state(chosen, note.run)

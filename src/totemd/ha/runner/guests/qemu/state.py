@@ -74,6 +74,7 @@ class Header:
     """The members' clocks at the save, if a disk has no stamp."""
     identity: str = ""
     """That of the guest's settings. Without it, or without those, `digest` decides."""
+    accelerator: str = ""
 
     def age_s(self, clocks: Sequence[Reading]) -> float:
         """Return the time since the save, given the members' clocks. Only the date spans a restart of them all."""
@@ -151,7 +152,8 @@ class StateFile:
         now = int(time.time())
         stream = self.size, self.checksum
         header = Header(self._run, digest, version, stamped, now, request, *stream, marked(drives, source), paused)
-        return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()), clocks=clocks, identity=running.identity)
+        header = replace(header, identity=running.identity, accelerator=running.accelerator)
+        return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()), clocks=clocks)
 
     def seal(self, header: Header) -> None:
         """Complete the temporary file, and make it durable."""

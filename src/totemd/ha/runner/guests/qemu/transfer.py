@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from totemd.ha.runner.guests.qemu import attachment, channel, diskless, jobs
+from totemd.ha.runner.guests.qemu.accelerator import TCG
 from totemd.ha.runner.guests.qemu.jobs import Busy
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.host.paths import path_exists
@@ -88,7 +89,7 @@ def obstacle(qemu: Qemu) -> str:
     for node in qemu.ask("query-named-block-nodes"):
         if not node["ro"] and any(bitmap["persistent"] for bitmap in node.get("dirty-bitmaps", ())):
             return "one of its images has a persistent dirty bitmap"
-    if qemu.ask("query-kvm")["enabled"]:
+    if qemu.accelerator() != TCG:
         return ""
     return emulation_fault(qemu.version(), [backend["size"] for backend in qemu.ask("query-memdev")])
 

@@ -18,8 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import OperatorError
-from totemd.ha.runner.guests.qemu import blueprint, hardware, options
-from totemd.ha.runner.guests.qemu.hardware import Cpu
+from totemd.ha.runner.guests.qemu import accelerator, blueprint, options
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.record import record
@@ -47,7 +46,7 @@ def circumstances(wanted: Settings) -> object:
     return (
         wanted,
         [os.stat(path).st_ctime_ns for path in programs if os.path.exists(path)],
-        [os.path.exists(path) for path in ("/dev/kvm", *re.findall(f"/{options.VALUE}", text))],
+        [os.path.exists(path) for path in (accelerator.DEVICE, *re.findall(f"/{options.VALUE}", text))],
         [name for _, name in socket.if_nameindex() if name in text],
     )
 
@@ -65,13 +64,15 @@ def run(directory: Path, wanted: Settings, provided: Provided) -> tuple[int, ...
         absent = (f"{directory}/", f"/var{directory}/", *provided.mounts)
         rewriter = Rewriter(scratch, ("/",) if is_opaque else absent)
         command = [wanted.command[0], *rewriter.arguments(wanted.command[1:])]
-        version = None if is_opaque else build_machine(scratch, command, provided.mounts, wanted.hardware.cpu)
+        version = None if is_opaque else build_machine(scratch, command, provided.mounts, wanted)
         return version or _parse_options(command)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str], cpu: Cpu) -> tuple[int, ...] | None:
+def build_machine(
+    scratch: Path, command: Sequence[str], mounts: Sequence[str], wanted: Settings
+) -> tuple[int, ...] | None:
     """Return QEMU's version, or None if it needs one of the `mounts`. Raise OperatorError with its complaint."""
     with (scratch / "log").open("w+b") as log, closing(Qemu.launch(scratch, command, incoming=True, log=log)) as qemu:
         try:
@@ -80,7 +81,7 @@ def build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str], 
             with suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, qemu.pid, 0)
                 Path(f"/proc/{qemu.pid}/oom_score_adj").write_text("1000")
-            if fault := hardware.cpu_fault(qemu, cpu):
+            if fault := blueprint.mismatch(qemu, wanted):
                 raise OperatorError(fault)
             return qemu.version()
         except QemuError as error:
@@ -157,7 +158,7 @@ class Rewriter:
             # A script could draw the running guest's traffic to this host.
             for script in re.findall(rf"\bscript=(/{options.VALUE})", value):
                 self._require(script)
-            return f"{value},script=no,downscript=no"
+            return f"{value},script=,downscript="
         return value
 
     def _divert(self, path: str) -> str:
