@@ -24,6 +24,7 @@ _REMEMBERED_MAX: Final = 4096
 _REMEMBERED_LENGTH_MAX: Final = 1000
 
 _OMITTED_IF_DEFAULT: Final = (
+    "account_ids",
     "blame",
     "discarded_runs",
     "disks_to_fence",

@@ -20,6 +20,7 @@ from totemd.ha.core.model.warning_kinds import (
     FROZEN_DISK,
     FROZEN_UNIT,
     JOB_FAILED,
+    LOW_SPACE,
     MISJUDGED_DISK,
     MISSING,
     NO_ANSWER,
@@ -69,7 +70,7 @@ _HARMS: Final = {
     NO_UPLINK: "services.no_uplink",
 }
 _DOUBTS: Final = {UNVERIFIED: "unknown.listeners"}
-_WORK: Final = {JOB_FAILED: "service_work.job", DEAD_FILES: "service_work.dead_files"}
+_WORK: Final = {JOB_FAILED: "service_work.job", DEAD_FILES: "service_work.dead_files", LOW_SPACE: "service_work.space"}
 _LACKS: Final = {
     MISSING: "service_failover.missing",
     REPLICATION: "service_failover.replication",
@@ -235,7 +236,9 @@ def running(overview: Overview) -> list[Finding]:
 
 def work(overview: Overview) -> list[Finding]:
     """Check that the running services do the work that their units' states do not show."""
-    return _all_warnings(overview, _WORK) or [passed("no job has failed, and no program has lost its shared files")]
+    return _all_warnings(overview, _WORK) or [
+        passed("no job has failed, no mount is nearly full, and no program has lost its shared files")
+    ]
 
 
 def _all_warnings(overview: Overview, codes: Mapping[str, str]) -> list[Finding]:

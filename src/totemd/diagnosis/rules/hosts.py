@@ -401,6 +401,11 @@ RULES: Final = {
         "read `{command}` on the node that ran it; the warning ends with the job's next success",
         "journalctl -u {what:quoted}",
     ),
+    "service_work.space": Rule(
+        "writes of service {service} on {nodes} may soon fail: {text}",
+        "run `{command}` on that node to see what is left",
+        "df --human-readable --output=avail,iavail {what:quoted}",
+    ),
     "service_work.dead_files": Rule(
         "service {service} on {nodes} has lost its shared files: {text}",
         "run `{command}`, so that it opens them again",

@@ -31,10 +31,11 @@ class DiskJudge:
     """Keeps writing to a server. Create it before the service is added. Any method may raise Violation."""
 
     def __init__(self, stack: ExitStack, judge: Judge, disk: SharedDisk, server: Server, service: Service) -> None:
-        self.judge, self.service, self._disk, self._server = judge, service, disk, server
+        self.judge, self.service, self._disk, self.server = judge, service, disk, server
         self.acknowledged: list[str] = []
         self.watchdogs = {node.name: Watchdog(stack, node) for node in judge.cluster.nodes}
         self._refusal, self._over = "", threading.Event()
+        self._turn = threading.Lock()
         stop = server.stop_command and f"ExecStop={server.stop_command}"
         service.files[f"{server.worker}.d/judge.conf"] = _DROP_IN.format(stop=stop)
         for node in judge.cluster.nodes:
@@ -47,11 +48,18 @@ class DiskJudge:
     def _write(self) -> None:
         keys = map(str, itertools.count())
         while not self._over.wait(_PAUSE_S):
-            done = self._server.write(key := next(keys))
+            with self._turn:
+                done = self.server.write(key := next(keys))
             if done.returncode:
                 self._refusal = f"status {done.returncode}: {done.stdout}{done.stderr}"
             else:
                 self.acknowledged.append(key)
+
+    @contextmanager
+    def pausing(self) -> Iterator[None]:
+        """Keep the client from writing."""
+        with self._turn:
+            yield
 
     def delay_stops(self, seconds: float) -> None:
         """Make each stop of the server take this much longer."""
@@ -72,7 +80,7 @@ class DiskJudge:
 
         self.judge.wait("not running", complaint)
         owner = self.judge.cluster.node(self.judge.owner(self.service))
-        for violation in lost_writes(owner.name, list(self.acknowledged), self._server.stored(owner)):
+        for violation in lost_writes(owner.name, list(self.acknowledged), self.server.stored(owner)):
             raise Violation("lost write", violation)
         self.expect_no_reset()
 
@@ -95,11 +103,11 @@ class DiskJudge:
         yield
         owner = self.judge.owner(self.service)
         if self._runs(owner)[-1:] != ["started"]:
-            raise Violation("unclean stop", f"the start of {self._server.worker} on {owner} was not recorded")
+            raise Violation("unclean stop", f"the start of {self.server.worker} on {owner} was not recorded")
         for node in NAMES:
             runs = self._runs(node)[first[node] :] + ([] if node == owner else ["killed"])
             if any(one == "started" and then != "success" for one, then in itertools.pairwise(runs)):
-                raise Violation("unclean stop", f"{self._server.worker} on {node}: {self._runs(node)[first[node] :]}")
+                raise Violation("unclean stop", f"{self.server.worker} on {node}: {self._runs(node)[first[node] :]}")
 
     @contextmanager
     def restarting(self, cause: str) -> Iterator[None]:
@@ -112,7 +120,7 @@ class DiskJudge:
         yield
         self.settle()
         if starts() == before:
-            raise Violation("false status", f"{self._server.worker} was not restarted after {cause}")
+            raise Violation("false status", f"{self.server.worker} was not restarted after {cause}")
 
     def _runs(self, node: str) -> list[str]:
         """Return "started" for each start, and systemd's result for each stop. A kill may leave no result."""

@@ -91,6 +91,19 @@ class Mirror:
     """Where the two hosts listen for each other."""
 
 
+@record
+class AccountId:
+    """The id of a user or group with which a unit has written the service's data."""
+
+    unit: str
+    setting: str
+    """The unit's User= and Group= at that time."""
+    kind: str
+    """Either "user" or "group"."""
+    name: str
+    number: int
+
+
 SURVEY_S: Final = 5.0
 """How often a runner examines the exposure of each service."""
 
@@ -118,6 +131,8 @@ class Exposure:
     """The last runs that the node knew of when it last had the service."""
     unloadable_runs: tuple[str, ...] = ()
     """The latest runs of the service's guests whose memory the node has failed to load."""
+    account_ids: tuple[AccountId, ...] = ()
+    """Those that any node has reported, and that hold on this one."""
 
 
 @record

@@ -23,6 +23,7 @@ UNVERIFIED: Final = "unverified"
 # The kinds of warning about a running service that does not do all of its work.
 JOB_FAILED: Final = "job-failed"
 DEAD_FILES: Final = "dead-files"
+LOW_SPACE: Final = "low-space"
 # The kinds of warning about a guest: it fails its trial, does not execute, writes to a live snapshot, or cannot leave.
 UNSTARTABLE: Final = "unstartable"
 PAUSED_GUEST: Final = "paused"

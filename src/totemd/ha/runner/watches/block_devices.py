@@ -32,21 +32,28 @@ def may_use_disk(unit: str) -> bool:
     return unit.endswith(".mount") or payload_of(unit) is not None
 
 
+def may_mount(unit: str) -> bool:
+    return unit.endswith(".mount") or payload_of(unit) is Payload.FOREIGN
+
+
+def mount_points(units: Collection[str]) -> set[str]:
+    """Return where these units mount file systems. Raises OSError."""
+    paths = {table.mount_point(unit) for unit in units if unit.endswith(".mount")}
+    agents = (instance.name for instance in map(instance_of, units) if instance and instance.kind == "ocf")
+    return paths.union(map(ocf.mount_point, agents))
+
+
 def used_by(units: Collection[str]) -> Usage:
     """Return the devices of these units, except ha-drbd@'s. Raises OSError."""
     mounts = table.read()
     names: set[str] = set()
-    paths = set()
+    paths = mount_points(units)
     for unit in units:
         instance = instance_of(unit)
-        if unit.endswith(".mount"):
-            paths.add(table.mount_point(unit))
-        elif payload_of(unit) is Payload.GUEST:
+        if payload_of(unit) is Payload.GUEST:
             names.update(_of_guest(unit, mounts))
         elif instance and instance.kind == "lvm":
             names.update(lvm.active_volumes(instance.name))
-        elif instance and instance.kind == "ocf":
-            paths.add(ocf.mount_point(instance.name))
     first_mounts = {mount.device: mount for mount in reversed(mounts)}
     names.update(_name(mount) for mount in first_mounts.values() if mount.path in paths)
     mounted = {_name(mount) for mount in mounts if mount.path in paths}

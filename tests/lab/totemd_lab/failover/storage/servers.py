@@ -25,6 +25,8 @@ class Server(ABC):
     unit: str
     """The unit that the user names."""
     worker: str
+    user = ""
+    """The worker's user, unless that is root."""
     stop_command = ""
     """The worker's ExecStop=."""
     is_clean = "true"
@@ -109,6 +111,7 @@ tar -cf /lab/out/etc.tar /etc/postgresql
 
 class PostgreSQL(Server):
     name, unit = "postgresql", "postgresql.service"
+    user = "postgres"
     stop_command = "pg_ctlcluster --skip-systemctl-redirect -m fast %i stop"
     _client_packages = "libpq5_* postgresql-client-[0-9]*"
 

@@ -1,6 +1,8 @@
 """What happens to a service with a shared disk. Each step leaves all hosts up and in the cluster."""
 
 import os
+import re
+import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +14,7 @@ from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
 from totemd_lab.failover.steps import UNFENCED_S, Step
-from totemd_lab.failover.storage import users
+from totemd_lab.failover.storage import ballast, users
 from totemd_lab.failover.storage.servers import DATA
 from totemd_lab.judges.disks import DiskJudge
 from totemd_lab.judges.services import Violation
@@ -22,6 +24,7 @@ NEIGHBOUR = "neighbour.service"
 """The unit of a second service, which has no disk."""
 SPREAD_S = 20
 """The longest time between the poweroffs of two hosts."""
+_ODD_ID = "4321"
 _SHUTDOWN_S = 100
 """How long a shutdown may take, beyond the server's stop. It includes the owner's wait for other hosts to follow."""
 _NOTICE_S = 5
@@ -239,6 +242,60 @@ class DiskStep(Step):
     def _disk_holders(self) -> list[str]:
         return [node for node in NAMES if DEVICE in self.judge.held(node)]
 
+    def fill_disk(self) -> None:
+        """Use up the bytes or the inodes. Health must warn while the client still writes, and nothing may move."""
+        fill, lacking = self.random.choice(((ballast.take_bytes, "space"), (ballast.take_inodes, "inodes")))
+        print(f"  the disk runs out of {lacking}", flush=True)
+        directory = self.host.path(f"{DATA}/ballast")
+        directory.mkdir()
+        fill(directory, leaving=0.08)
+        self._await_health(f"{DATA} is nearly out of {lacking}")
+        self.data.settle()
+        # A server may crash on a disk that is really full, and is then rightly restarted.
+        with self.data.pausing():
+            fill(directory, leaving=0)
+            self._await_health(f"{DATA} is out of {lacking}")
+            if not self.host.run("runuser", "-u", "nobody", "--", "cp", "/bin/sh", f"{DATA}/ballast")[0]:
+                raise Violation("false alarm", f"{DATA} still takes a file")
+            shutil.rmtree(directory)
+        self.judge.wait("false alarm", lambda: "".join(re.findall(f".*{DATA} is .*", self._health())))
+        if self.service.name in self.judge.interrupted(self._first_sample):
+            raise Violation("disturbed", "a full disk has stopped the service")
+
+    def _health(self) -> str:
+        return self.cluster.shell(self.standby, "totemctl health 2>&1", check=False)
+
+    def _await_health(self, text: str) -> None:
+        self.judge.wait("false ok", lambda: "" if text in self._health() else f"health does not say that {text}")
+
+    def other_id(self) -> None:
+        """A standby gives the server's user another id. A drain must avoid it, and the server must fail there."""
+        user = self.data.server.user or "nobody"
+        (other,) = set(others(self.owner)) - {self.standby}
+        usual = self.cluster.shell(self.standby, f"id -u {user}").strip()
+        self._renumber(user, usual, _ODD_ID)
+        if self.data.server.user:
+            self._await_health(f"the user {user} has the id {_ODD_ID} here, but the data was written with {usual}")
+            self.judge.command(other, f"totemctl node drain {self.owner} && totemctl node undrain {self.owner}")
+            if (owner := self.judge.owner(self.service)) != other:
+                raise Violation("wrong node", f"the drain has chosen {owner}")
+            self._service("acknowledge", f"other-id:{user}")
+            move = f"totemctl service move {self.service.name} {self.standby} --timeout 40"
+            if not self.cluster.node(other).run("sh", "-c", move, timeout_s=60)[0]:
+                raise Violation("false alarm", f"the server works on {self.standby}")
+            self._service("acknowledge", f"other-id:{user} --undo")
+        else:
+            self.judge.watch(12)
+            self.move()
+        self._renumber(user, _ODD_ID, usual)
+
+    def _renumber(self, user: str, old: str, new: str) -> None:
+        """Unlike usermod, this does not mind the user's processes."""
+        self.cluster.shell(self.standby, f"sed -i 's/^{user}:x:{old}:/{user}:x:{new}:/' /etc/passwd")
+        self.cluster.shell(
+            self.standby, f"chown -hR --from={old} {new} /etc/{user}* /var/log/{user}* /run/{user}*", check=False
+        )
+
     def leave(self) -> None:
         self._unguard(self.node, "totemctl cluster leave")
         self._boot_unguarded(self.node)
@@ -353,7 +410,7 @@ _FAULTS = (
     *(DiskStep.crash, DiskStep.stop_mount, DiskStep.unmount, DiskStep.io_errors, DiskStep.lose_disk),
     *(DiskStep.cut, DiskStep.short_cut, DiskStep.stuck_cut, DiskStep.cut_during_move, DiskStep.power_off),
     *(DiskStep.mount_by_hand, DiskStep.edit_to_mount, DiskStep.pause_virtual),
-    *(DiskStep.kill_runner, DiskStep.hang_runner),
+    *(DiskStep.fill_disk, DiskStep.other_id, DiskStep.kill_runner, DiskStep.hang_runner),
 )
 STEPS: dict[str, Callable[[DiskStep], None]] = {
     method.__name__.replace("_", "-"): method for method in (*_PLANNED, *_FAULTS)
