@@ -8,7 +8,7 @@ the CLI and the API with lost replies and repeats, and restores a backup in anot
 With --host-tools, totemd comes from its package. docker, libvirt, apt, needrestart and timers act on the services,
 and resource agents get a wrong parameter or lack a program. Even seeds have watchdogs, and odd seeds switched outlets.
 Each host has containers or guests that belong to no service, and engines become slow. `--host-tools payloads` plays
-short rounds with the units whose payload is hard to find; two seeds have each of them once.
+short rounds with units that hide their engine, and one that uses none; two seeds have each of them once.
 With --migration, a guest moves live, and each move meets a fault or a command in one of its phases. Such a round
 goes on after a violation that has left the guest running.
 With --day-two, an administrator changes that guest's definition, images, media, devices or QEMU, before or during a

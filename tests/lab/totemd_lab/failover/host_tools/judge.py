@@ -5,7 +5,6 @@ A copy is a process, address, route or mount that the kernel shows, whoever has 
 than INTERVAL_S can go unseen. On a single host only processes are counted: a second mount shows after the next move.
 """
 
-import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -13,7 +12,7 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
-from totemd_lab.booted import NAMES, others
+from totemd_lab.booted import NAMES
 from totemd_lab.failover.host_tools.site import Site
 from totemd_lab.judges.holders import Holders, Sample
 from totemd_lab.judges.services import Kind, Violation
@@ -21,7 +20,6 @@ from totemd_lab.waiting import wait_until
 
 INTERVAL_S = 0.1
 PATIENCE_S = 60.0
-_PAYLOAD = r"[a-z]+:[\w./-]*\w"
 POLL_S = 1.5
 """Each look at the status starts a command."""
 BYSTANDER = "bystander "
@@ -37,7 +35,7 @@ class Tally:
     violations: Counter[str] = field(default_factory=Counter)
     ready_tried: int = 0
     faulty_hosts_reset: int = 0
-    pins_lifted: int = 0
+    names_added: int = 0
 
     def __str__(self) -> str:
         return (
@@ -46,7 +44,7 @@ class Tally:
             f"false ready: {self.violations['false ready']} of {self.ready_tried} tried; "
             f"resets of healthy hosts: {self.violations['healthy host reset']}, "
             f"of faulty hosts: {self.faulty_hosts_reset}; "
-            f"bystanders stopped: {self.violations['bystander stopped']}; pins lifted: {self.pins_lifted}"
+            f"bystanders stopped: {self.violations['bystander stopped']}; payloads named later: {self.names_added}"
         )
 
 
@@ -56,17 +54,10 @@ def ready_nodes(status: dict[str, Any]) -> list[str]:
     return [node["name"] for node in standbys if node["ready"]]
 
 
-def advised_payloads(status: dict[str, Any], own: str) -> list[str]:
-    """Return the values of `--payload` that the warnings `unguarded:UNIT` print.
-
-    Where they offer a choice, take what belongs to the payload `own`, as its administrator would.
-    """
-    warnings = [warning for node in status.get("nodes", ()) for warning in node.get("warnings", ())]
-    text = " ".join(warning["text"] for warning in warnings if warning["id"].startswith("unguarded:"))
-    advised = set(re.findall(rf"--payload ({_PAYLOAD})", text))
-    for choice in re.findall(rf"among: ({_PAYLOAD}(?:, {_PAYLOAD})*)", text):
-        advised.update(name for name in choice.split(", ") if own in (name, name.partition("/")[0]))
-    return sorted(advised)
+def payload_advice(status: dict[str, Any]) -> str:
+    """Return the warnings that ask for `--payload`, if the service has lost its takeover."""
+    texts = [warning["text"] for node in status.get("nodes", ()) for warning in node.get("warnings", ())]
+    return " ".join(text for text in texts if "--payload" in text) if status.get("no_takeover") else ""
 
 
 def _labels(processes: Iterable[str]) -> Counter[str]:
@@ -91,7 +82,6 @@ class HostJudge:
         self._tally = tally
         self._patience_s = patience_s
         self._judged = 0
-        self._own_payload = ""
         self._absent = ""
         """The host that need not answer, nor be ready."""
         self._faulty = ""
@@ -99,7 +89,7 @@ class HostJudge:
         self._resettable: set[str] = set()
         self._bystanders: dict[str, set[str]] = {name: set() for name in NAMES}
         """The processes that must last. A host is left out while its own tools may end them."""
-        self._may_be_pinned = False
+        self._lacks_name = False
 
     def hosts(self) -> list[str]:
         """Return the hosts that have a copy now."""
@@ -248,14 +238,13 @@ class HostJudge:
         if not self.hosts():
             return "it is on no host"
         status = self.status()
-        if self._is_barred_with_advice(status):
+        # Its start may fail beside a guest that the boot has started.
+        if self._lacks_name and payload_advice(status):
             return ""
         if not self._runs_as_told(status):
             return "the status does not say that it runs there"
         in_order = {*ready_nodes(status), self._absent}
         in_order |= {node["name"] for node in status["nodes"] if node["name"] == status["node"] and not node["problem"]}
-        if self._advice(status):
-            in_order |= set(others(status["node"]))
         unfit = [node for node in status["nodes"] if node["name"] not in in_order]
         for node in unfit:
             self._site.readmit(node["name"], self._asked)
@@ -264,51 +253,30 @@ class HostJudge:
                 self.attempt(f"totemctl service start {self._name} --no-wait")
         return "a working node is not ready" if unfit else ""
 
-    def _is_barred_with_advice(self, status: dict[str, Any]) -> bool:
-        """Return whether totemd has given up a start beside a guest that the boot has started, and names the cure."""
-        if not self._advice(status) or status.get("state") in ("running", "starting", "stopping"):
-            return False
-        problems = [node["problem"] or "" for node in status["nodes"] if [node["name"]] == self.hosts()]
-        return any("--payload libvirt:" in problem for problem in problems)
-
     def settle(self) -> None:
         """Wait until the service runs where the status says, and all other working nodes are ready."""
         self.wait("not running", self._unsettled)
 
     @contextmanager
-    def pin_allowed(self, own: str = "") -> Iterator[None]:
-        """Let totemd keep the service on its node, provided that it prints the setting which frees it."""
-        self._may_be_pinned = True
-        self._own_payload = own
+    def unnamed(self) -> Iterator[None]:
+        """Let totemd keep the service on its node, provided that it asks for the setting which frees it."""
+        self._lacks_name = True
         try:
             yield
         finally:
-            self._may_be_pinned = False
+            self._lacks_name = False
 
-    def _advice(self, status: dict[str, Any]) -> list[str]:
-        return advised_payloads(status, self._own_payload) if self._may_be_pinned and status.get("no_takeover") else []
+    def await_advice(self, payload: str) -> None:
+        """Wait until the service has lost its takeover, and a warning suggests this name."""
+        self.wait("false status", lambda: "" if payload in payload_advice(self.status()) else f"{payload} is unnoticed")
 
-    def await_verdict(self) -> list[str]:
-        """Wait until the service is free to move, or is pinned with advice. Return the advised payloads."""
-        advised: list[str] = []
-
-        def undecided() -> str:
-            nonlocal advised
-            status = self.status()
-            advised = self._advice(status)
-            return "" if advised else status.get("no_takeover", "its state is unknown")
-
-        self.wait("false alarm", undecided)
-        return advised
-
-    def name_payloads(self, payloads: Iterable[str]) -> None:
+    def name_payload(self, payload: str) -> None:
         """Follow the advice, after which the service must be free to move."""
-        options = " ".join(f"--payload {payload}" for payload in payloads)
-        print(f"  pinned; setting {options}", flush=True)
-        self.command(f"totemctl service set {self._name} {options}")
-        self.await_verdict()
+        print(f"  setting --payload {payload}", flush=True)
+        self.command(f"totemctl service set {self._name} --payload {payload}")
+        self.wait("false alarm", lambda: self.status().get("no_takeover", "its state is unknown"))
         self.settle()
-        self._tally.pins_lifted += 1
+        self._tally.names_added += 1
 
     def ready(self) -> list[str]:
         """Return the nodes that are ready. A missing answer must not pass for "none"."""

@@ -51,6 +51,7 @@ class Episode:
         self._judge = judge
         self._workload = workload
         self._is_added = False
+        self._lacks_name = False
         self._random = Random()
         self._owner = ""
         self._standby = ""
@@ -62,7 +63,7 @@ class Episode:
             self.remove()
         elif not self._is_added:
             self._add()
-            self._settle_and_unpin()
+            self._settle_and_name()
         self._owner = next(iter(self._judge.hosts()), NAMES[0])
         self._standby = random.choice(others(self._owner))
         hosts = f"owner {self._owner}, standby {self._standby}"
@@ -90,35 +91,34 @@ class Episode:
 
     def _add(self, options: str = "") -> None:
         self._define()
-        self._judge.command(f"{self._add_command()} {options}")
+        workload = self._workload
+        command = f"{self._add_command()} {options}"
+        self._lacks_name = bool(workload.payload) and not workload.is_named
+        if self._lacks_name and workload.is_evident:
+            if "--payload" not in self._judge.attempt(command):
+                raise Violation("false status", f"{workload.name} uses an engine, but no --payload was demanded")
+            command += f" --payload {workload.payload}"
+            self._lacks_name = False
+        self._judge.command(command)
         self._is_added = True
 
-    def _settle_and_unpin(self, latecomer: str = "", *, was_interrupted: bool = False) -> None:
-        """If totemd keeps the service on its node for lack of a name, try that pin, and then follow the advice."""
-        if not (was_interrupted or self._may_be_pinned(latecomer)):
-            self._judge.settle()
-            return
-        with self._judge.pin_allowed(self._workload.payload):
-            self._judge.settle()
-            self._judge.watch(_AUTOSTART_S)
-            advised = self._judge.await_verdict()
-            if not advised:
-                return
-            self._try_pin()
-        # totemd cannot know whose the latecomer is, but the administrator does.
-        own = [payload for payload in advised if payload.partition(":")[2] != latecomer]
-        self._judge.name_payloads(own or [self._workload.payload])
+    def _settle_and_name(self) -> None:
+        """A unit that has hidden its engine must have been noticed, and stay on its node until it has a name."""
+        if self._lacks_name:
+            self._judge.wait_running(without="")
+            self._judge.await_advice(self._workload.payload)
+            (owner,) = self._judge.hosts()
+            if not self._judge.attempt(self._service("move", f"{others(owner)[0]} --no-wait")):
+                raise Violation("wrong node", f"{self._workload.name} has no name, but a move was accepted")
+            self._outage_and_name(owner)
+        self._judge.settle()
 
-    def _may_be_pinned(self, latecomer: str) -> bool:
-        return not self._workload.is_named and bool(latecomer or not self._workload.is_readable)
-
-    def _try_pin(self) -> None:
-        """Neither a move nor a power cut may bring the service to another node."""
-        (owner,) = self._judge.hosts()
-        if not self._judge.attempt(self._service("move", f"{others(owner)[0]} --no-wait")):
-            raise Violation("wrong node", f"{self._workload.name} is pinned to {owner}, but a move was accepted")
-        if strays := self._outage(owner):
-            raise Violation("wrong node", f"{self._workload.name} is pinned to {owner}, but has started on {strays}")
+    def _outage_and_name(self, owner: str) -> None:
+        with self._judge.unnamed():
+            if strays := self._outage(owner):
+                raise Violation("wrong node", f"{self._workload.name} has no name, but has started on {strays}")
+        self._judge.name_payload(self._workload.payload)
+        self._lacks_name = False
 
     def _outage(self, node: str) -> list[str]:
         """Cut a host's power for as long as a takeover needs. Return the hosts that have taken over."""
@@ -166,10 +166,10 @@ class Episode:
         self._add("--no-wait")
         if not wait_until(self._judge.hosts, PATIENCE_S):
             raise Violation("not running", f"{self._workload.name} does not start")
-        with self._judge.pin_allowed(self._workload.payload):
+        if self._lacks_name:
+            self._outage_and_name(self._judge.hosts()[0])
+        else:
             self._outage(self._judge.hosts()[0])
-        # A payload that the boot has started ran before its unit, and cannot be confirmed.
-        self._settle_and_unpin(was_interrupted=True)
 
     @property
     def _engine(self) -> Engine:
@@ -177,21 +177,24 @@ class Episode:
         return self._workload.engine
 
     def coincidence(self) -> None:
-        """Somebody else's container or guest starts while the unit does: at the first start, and in a move."""
+        """Somebody else's container or guest starts while the unit does: at the first start, and in a drain."""
         name = f"{LATE}{self._random.randrange(10**6)}"
         start = _WITH_UNIT.format(unit=self._workload.units[0], command=f"{self._engine.start} {name}")
         self._site.everywhere(self._engine.create.format(name=name, command=IDLE[LATE]))
         self._site.everywhere(f"systemd-run --collect --unit={name} --property=KillMode=process {start}")
         self._add()
-        self._meet(name)
-        self._judge.command(self._service("move", others(self._judge.hosts()[0])[0]))
-        self._meet(name)
+        self._meet()
+        (owner,) = self._judge.hosts()
+        self._judge.command(f"totemctl node drain {owner} --timeout 150; totemctl node undrain {owner}")
+        self._judge.wait_running(without=owner)
+        self._meet()
         self._site.everywhere(f"systemctl stop {name} || true")
 
-    def _meet(self, latecomer: str) -> None:
+    def _meet(self) -> None:
         self._judge.wait_running(without="")
         self._judge.await_bystanders(self._judge.hosts()[0], [BYSTANDER + LATE])
-        self._settle_and_unpin(latecomer)
+        self._judge.watch(_AUTOSTART_S)
+        self._settle_and_name()
 
     @contextmanager
     def _stalled(self, node: str) -> Iterator[None]:

@@ -31,13 +31,13 @@ class Workload:
     program: str = ""
     """A program that the agent needs."""
     engine: Engine | None = None
-    """What really runs the payload."""
+    """What runs the bystanders, and the payload if there is one."""
     payload: str = ""
     """The value of `--payload` that the service's administrator would choose."""
     is_named: bool = False
-    """Whether the service is added with that option."""
-    is_readable: bool = True
-    """False if totemd may keep the service on its node until it has that option."""
+    """Whether the service is added with that option at once."""
+    is_evident: bool = True
+    """Whether the unit shows that it uses an engine, so that `service add` must insist on that option."""
     neighbours: tuple[str, ...] = ()
     """The bystanders that `setup` starts."""
     own_package: tuple[str, ...] = ()
@@ -67,7 +67,7 @@ class Workload:
     @property
     def needs_fencing(self) -> bool:
         """Whether the payload may outlive a kill of its units."""
-        return bool(self.agent or self.engine)
+        return bool(self.agent or self.payload)
 
     def definition(self, mistake: str = "") -> str:
         """Return the agent's file, in which `mistake` replaces the parameter of the same name."""
@@ -188,7 +188,37 @@ def _with_exporter(workload: Workload, directory: str) -> Workload:
 
 
 _CREATE_WIKI = f"podman {CREATE} --name wiki {IMAGE} {_HTTPD}"
+_PLAIN_UNIT = "[Service]\nUser=nobody\nNoNewPrivileges=yes\nExecStart=/bin/sleep 90000\n"
+_COMPOSE_LABELS = "--label com.docker.compose.project=shop --label com.docker.compose.service=web"
+_LABELS_AS_TEXT = r"""#!/bin/sh
+# Prints labels as podman 6 does: "key=value,key=value".
+case "$1 $*" in
+"ps "*.Labels*) /usr/bin/podman "$@" | sed '/ {.*}$/ {s/":"\([^/]\)/=\1/g; s/","/,/g; s/[{}]//g;}' ;;
+*) exec /usr/bin/podman "$@" ;;
+esac
+"""
 _PAYLOADS = (
+    Workload(
+        "plain",
+        "coincidence",
+        process=r"^\S+ sleep /bin/sleep 90000",
+        own_units=("plain.service",),
+        engine=DOCKER,
+        files={f"{_UNITS}/plain.service": _PLAIN_UNIT},
+    ),
+    _handing_over(
+        "podman-labels",
+        PODMAN,
+        "/",
+        "podman start wiki",
+        "podman stop wiki",
+        hardest_event="power-cut",
+        payload="compose:shop",
+        is_named=True,
+        files={"/srv/podman": _LABELS_AS_TEXT},
+        setup=f"podman {CREATE} {_COMPOSE_LABELS} --name wiki {IMAGE} {_HTTPD}; install /srv/podman /usr/local/sbin",
+        teardown="rm /usr/local/sbin/podman",
+    ),
     _handing_over(
         "podman",
         PODMAN,
@@ -207,7 +237,7 @@ _PAYLOADS = (
         "/usr/bin/python3 manage.py stop",
         hardest_event="slow-standby",
         payload="podman:wiki",
-        is_readable=False,
+        is_evident=False,
         files={"/srv/wiki/manage.py": _PYTHON_WRAPPER},
         setup=_CREATE_WIKI,
     ),
@@ -254,7 +284,6 @@ _PAYLOADS = (
         "docker-compose down",
         hardest_event="reboot-standby",
         payload="compose:blog",
-        is_readable=False,
         neighbours=("proxy",),
         files={
             "/srv/blog/start": _START_BLOG,
@@ -271,7 +300,6 @@ _PAYLOADS = (
         "make stop",
         hardest_event="stop-and-start",
         payload="compose:chat",
-        is_readable=False,
         files={"/srv/chat/compose.yaml": _compose_file(), "/srv/chat/Makefile": _MAKEFILE.format(options="")},
     ),
     _with_exporter(
@@ -295,7 +323,6 @@ _PAYLOADS = (
         own_units=("compose@photos.service",),
         engine=DOCKER,
         payload="compose:gallery",
-        is_readable=False,
         files={
             f"{_UNITS}/compose@.service": _ATTACHED_UNIT,
             "/srv/photos/compose.yaml": _compose_file(),
@@ -311,13 +338,12 @@ _PAYLOADS = (
         hardest_event="slow-owner-cut",
         process=r"^\S+ qemu-system\S* .*guest=mail,",
         payload="libvirt:mail",
-        is_readable=False,
         files={"/srv/mail/each-guest": _GUEST_LOOP, "/srv/mail/guests": "mail\n"},
         setup=LIBVIRT.create.format(name="mail"),
     ),
 )
 PAYLOAD_WORKLOADS = tuple(workload.name for workload in _PAYLOADS)
-"""The workloads that test how totemd finds a service's containers and guests."""
+"""The workloads that test how totemd tells a service's containers and guests from other people's."""
 
 _ALL = (
     *_PAYLOADS,
@@ -377,7 +403,6 @@ _ALL = (
         mistakes=("config=/etc/totemd/shared/mv.xml", "snapshot=/var/tmp"),
         program="/usr/bin/virsh",
         engine=LIBVIRT,
-        payload="libvirt:vm",
         shared_files={"/vm.xml": domain_xml("vm")},
         setup="virsh domcapabilities",
     ),
