@@ -1,5 +1,6 @@
 """Only a service's own docker container in a slice that a shutdown stops gets an order."""
 
+from types import SimpleNamespace
 from typing import NamedTuple
 
 from watching import examined, watched
@@ -29,13 +30,13 @@ def test_own_scopes_in_other_slices_are_ordered_once_and_former_ones_are_forgott
     for pid, scope in SCOPES.items():
         (tmp_path / scope).mkdir(parents=True)
         (tmp_path / scope / "cgroup.procs").write_text(f"{pid}\n")
-    (host_files.CLAIMS / "web.service").write_text('docker\t"Name":"/(web)"\n')
+    (host_files.CLAIMS / "web.service").write_text("docker:web\n")
     for unit in ("docker.service", "docker-former.scope"):
         host_files.update(host_files.supervisor_drop_in(unit), "")
     reloads = []
     monkeypatch.setattr(guards, "_reload", reloads.append)
     monkeypatch.setattr(cgroups, "root", lambda: str(tmp_path))
-    monkeypatch.setattr(docker_slices, "list_covered", lambda _: map(Container, (11, 12, 13)))
+    monkeypatch.setattr(docker_slices.engines, "find", lambda _: SimpleNamespace(guests=map(Container, (11, 12, 13))))
     service = watched("web.service", state=State.RUNNING)
     service.scope.members["web.service"].unit.handover = "it is started with docker"
 
@@ -54,5 +55,5 @@ def test_own_scopes_in_other_slices_are_ordered_once_and_former_ones_are_forgott
 def test_a_unit_that_starts_its_container_through_a_program_of_its_own_is_examined():
     service = watched("web.service", state=State.RUNNING)
     assert not docker_slices.DockerSlices().concerns(service)
-    service.scope.members["web.service"].unit.after = ("docker.service",)
+    service.scope.members["web.service"].unit.has_claims = True
     assert docker_slices.DockerSlices().concerns(service)

@@ -18,25 +18,23 @@ from totemd.ha import host_files, programs
 from totemd.ha.core.model.conditions import Effect
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, Activity
+from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import unit_group
-from totemd.ha.runner.scope import Member, Role
 from totemd.ha.runner.sources.scheduler import Scheduler
-from totemd.ha.runner.supervisors import commands, engines, guards, podman, podman_store, tracker
-from totemd.ha.runner.supervisors.claims import Claim, Supervisor
-from totemd.ha.runner.systemd import Systemd, UnitState
+from totemd.ha.runner.supervisors import engines, guards, podman, podman_store, state_files, tracker
+from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.host import processes
 
 UNIT = "app.service"
 SHOP = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
-WEB = ('"Name":"/(web)"',)
-SHOP_DB = ('"com.docker.compose.project":"(shop)"', '"com.docker.compose.service":"(db)"')
+WEB = "podman:web"
+SHOP_DB = "compose:shop/db"
 PODMAN = """\
 case $1 in
 ps) cat {root}/matches ;;
-container) shift 3; cd {root}/details; cat "$@" ;;
 *) exit 125 ;;
 esac"""
 
@@ -94,14 +92,11 @@ class Host:
         self.write(f"{directory}/hostconfig.json", json.dumps({"RestartPolicy": {"Name": policy}}))
         return self.write(f"{directory}/config.v2.json", json.dumps(config, separators=(",", ":")))
 
-    def podman(
-        self, name, policy="", labels=None, pid_file="run/containers/storage/vfs-containers/{}/userdata/pidfile"
-    ):
+    def podman(self, name, labels=None, pid_file="run/containers/storage/vfs-containers/{}/userdata/pidfile"):
         """Create and start a container."""
         container = f"id-{name}"
         self.index.append({"id": container, "names": [name]})
         self.write("var/lib/containers/storage/vfs-containers/containers.json", json.dumps(self.index))
-        self.write(f"details/{container}", json.dumps([container, labels, policy]) + "\n")
         if labels == SHOP:
             self.write("matches", container)
         process = self.run(container)
@@ -113,11 +108,11 @@ class Host:
     def silence_podman(self):
         self.program("podman", "exec sleep 5")
 
-    def track(self, supervisor, patterns):
+    def track(self, name):
         """Return the tracker of a runner that has just started."""
         podman._memory.cache_clear()
         host_files.update(host_files.guard_path(UNIT), host_files.guard_text("app", UNIT, watched=True))
-        guards.install({UNIT: [Claim(supervisor, patterns)]})
+        guards.install({UNIT: [PayloadName.parse(name)]})
         result = tracker.Tracker(lambda: None)
         result.follow({UNIT: make_unit(UNIT)}, {UNIT: UNIT})
         self.calls()
@@ -131,7 +126,7 @@ REAL_TEXT_OF = engines.text_of
 def host(tmp_path, monkeypatch):
     for module, names in (
         (host_files, "RUN UNITS CLAIMS LIBVIRT_HOOK"),
-        (engines, "DOCKER_PID LIBVIRT_RUN LIBVIRT_SAVES LIBVIRT_AUTOSTART"),
+        (engines, "DOCKER_PID LIBVIRT_RUN LIBVIRT_SAVES"),
         (podman_store, "SETTINGS DEFAULT_SETTINGS GRAPH_ROOT RUN_ROOT RUNC CRUN"),
     ):
         for name in names.split():
@@ -170,13 +165,11 @@ def end(process):
     process.wait()
 
 
-def test_podman_is_asked_once_and_only_about_our_container(host):
+def test_podman_is_never_asked_about_a_container_that_is_named(host):
     host.podman("web2")
     web = host.podman("web")
-    tracked = host.track(Supervisor.PODMAN, WEB)
+    tracked = host.track(WEB)
     assert observe(tracked).is_present
-    (call,) = host.calls()
-    assert [word for word in call.split() if word.startswith("id-")] == ["id-web"]
     end(web)
     host.podman("later")
     assert observe(tracked) == CLEAR
@@ -185,7 +178,7 @@ def test_podman_is_asked_once_and_only_about_our_container(host):
 
 def test_a_search_by_labels_is_repeated_only_for_a_new_container(host):
     host.podman("other")
-    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    tracked = host.track(SHOP_DB)
     assert observe(tracked) == observe(tracked) == CLEAR
     (call,) = host.calls()
     assert call.split()[4:] == [f"--filter=label={key}={value}" for key, value in SHOP.items()]
@@ -198,14 +191,14 @@ def test_a_container_is_found_in_another_storage_and_without_its_pid_file(host, 
     host.podman("web", pid_file=pid_file)
     host.write("etc/containers/storage.conf", f'[storage]\ngraphroot = "{host.root}/moved"\n')
     podman_store.GRAPH_ROOT.rename(host.root / "moved")
-    assert observe(host.track(Supervisor.PODMAN, WEB)).is_present
+    assert observe(host.track(WEB)).is_present
 
 
 def test_the_kernel_shows_a_copy_and_its_end_while_podman_is_silent(host, impatient):
     impatient()
     host.silence_podman()
     web = host.podman("web")
-    tracked = host.track(Supervisor.PODMAN, WEB)
+    tracked = host.track(WEB)
     assert observe(tracked).is_present
     end(web)
     assert observe(tracked).is_absent
@@ -214,12 +207,11 @@ def test_the_kernel_shows_a_copy_and_its_end_while_podman_is_silent(host, impati
 def test_a_new_runner_knows_a_container_by_its_labels_while_podman_is_silent(host, impatient):
     database = host.podman("db", labels=SHOP)
     ServiceFiles("app").environment.touch()
-    observe(host.track(Supervisor.PODMAN, SHOP_DB))
-    assert not (host_files.RUN / "podman").stat().st_mode & 0o077
+    observe(host.track(SHOP_DB))
     impatient()
     host.silence_podman()
     other = host.podman("other")
-    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    tracked = host.track(SHOP_DB)
     assert observe(tracked).is_present
     end(database)
     assert observe(tracked).activity is Activity.UNKNOWN, "the other one may be a new container of the project"
@@ -231,7 +223,7 @@ def test_silence_is_a_condition_of_a_standby_but_proves_no_stop_of_an_unknown_co
     impatient()
     host.silence_podman()
     host.podman("other")
-    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    tracked = host.track(SHOP_DB)
     seen = observe(tracked)
     assert not seen.suggests_copy
     assert [(found.id, found.effect) for found in seen.conditions] == [("silent-engine:podman", Effect.LAST_RESORT)]
@@ -239,27 +231,26 @@ def test_silence_is_a_condition_of_a_standby_but_proves_no_stop_of_an_unknown_co
     assert observe(tracked).activity is Activity.UNKNOWN
 
 
-@pytest.mark.parametrize("policy", ["always", ""])
-def test_a_restart_that_waits_for_podman_counts_as_a_copy_and_is_killed(host, impatient, policy):
-    web = host.podman("web", policy)
+def test_a_restart_that_waits_for_podman_counts_as_a_copy_and_is_killed(host, impatient):
+    web = host.podman("web")
     conmon = shutil.copy("/bin/sh", host.root / "conmon")
     monitor = host.spawn(conmon, "-c", "(echo; exec sleep 5); exit 7", "id-web", "more")
     monitor.stdout.readline()
     pid_file = host.write("run/containers/storage/vfs-containers/id-web/userdata/conmon.pid", str(monitor.pid))
-    observe(host.track(Supervisor.PODMAN, WEB))
+    observe(host.track(WEB))
     pid_file.unlink()
     end(web)
     host.silence_podman()
-    tracked = host.track(Supervisor.PODMAN, WEB)
-    assert observe(tracked).is_present == bool(policy)
+    tracked = host.track(WEB)
+    assert observe(tracked).is_present
     trio.run(tracked.stop, UNIT, 0)
-    assert monitor.poll() == (7 if policy else None), "the monitor must outlive its exit command"
+    assert monitor.poll() == 7, "the monitor must outlive its exit command"
     assert observe(tracked) == CLEAR
 
 
 def test_a_stop_ends_with_the_process_although_the_client_hangs(host, impatient, capfd):
     web = host.podman("web")
-    tracked = host.track(Supervisor.PODMAN, WEB)
+    tracked = host.track(WEB)
     observe(tracked)
     host.program("podman", f"kill {web.pid}; exec sleep 60")
     began = time.monotonic()
@@ -272,7 +263,7 @@ def test_a_stop_ends_with_the_process_although_the_client_hangs(host, impatient,
 def test_a_stop_and_a_kill_are_each_reported_once(host, impatient):
     host.podman("web")
     host.podman("other")
-    tracked = host.track(Supervisor.PODMAN, WEB)
+    tracked = host.track(WEB)
     notes = []
     tracked.report_to(notes.append)
     observe(tracked)
@@ -285,14 +276,14 @@ def test_a_stop_and_a_kill_are_each_reported_once(host, impatient):
 def test_the_end_of_a_process_proves_a_stop_unless_dockerd_may_restart_it(host, policy, is_present):
     web = host.run("id-web")
     host.docker("web", web.pid, policy)
-    tracked = host.track(Supervisor.DOCKER, WEB)
+    tracked = host.track("docker:web")
     assert observe(tracked).is_present
     end(web)
     assert observe(tracked).is_present == is_present
 
 
 class Manager(Systemd):
-    """Is asked only whether the host shuts down, and about a stop command that has timed out."""
+    """Is asked only whether the host shuts down."""
 
     def __init__(self):
         super().__init__(lambda: None, lambda _: None)
@@ -300,9 +291,6 @@ class Manager(Systemd):
 
     async def is_shutting_down(self):
         return self.is_going_down
-
-    async def properties(self, _name):
-        return {"ActiveEnterTimestampMonotonic": 2, "InactiveExitTimestampMonotonic": 1, "RemainAfterExit": True}
 
 
 def stop_with(tracked, end_the_wait, prepare=lambda _: None):
@@ -338,7 +326,7 @@ def stop_with(tracked, end_the_wait, prepare=lambda _: None):
 def frozen_docker(host, impatient):
     host.docker("web", host.run("id-web").pid, "always")
     host.program("docker", "exec sleep 5")
-    return host.track(Supervisor.DOCKER, WEB)
+    return host.track("docker:web")
 
 
 def test_a_stop_waits_until_a_frozen_dockerd_has_obeyed(host, frozen_docker):
@@ -364,39 +352,13 @@ def test_a_runner_that_is_to_exit_waits_for_an_engine_only_for_a_time(frozen_doc
     assert observe(frozen_docker).is_present
 
 
-@pytest.mark.parametrize("ending", ["reset-failed", "shutdown", "the engine answers at once"])
-def test_a_stop_command_that_has_failed_on_a_silent_engine_holds_the_stop(host, impatient, monkeypatch, ending):
-    monkeypatch.setattr(engines, "QUESTION_S", 5 if "answers" in ending else 0.1)
-    unconfirmed = host.podman("unconfirmed")
-    tracked = host.track(Supervisor.PODMAN, WEB)
-    state = UnitState()
-    state.active = "failed"
-
-    def prepare(group):
-        unit = make_unit(UNIT)
-        unit.handover = "it starts a container"
-        group.scope.members[UNIT] = Member(unit, "", Role.WORKER)
-        group.states[UNIT] = state
-
-    def end_the_wait(systemd):
-        if ending == "shutdown":
-            systemd.is_going_down = True
-        else:
-            state.active = "inactive"
-
-    if "answers" not in ending:
-        host.silence_podman()
-    assert stop_with(tracked, end_the_wait, prepare) == ([] if "answers" in ending else ["silent-engine:podman"])
-    assert unconfirmed.poll() is None
-
-
 def test_a_stop_waits_for_podman_to_identify_a_container_and_then_ends_it(host, impatient, monkeypatch):
     impatient()
     monkeypatch.setattr(podman, "RETRY_S", 0)
     host.program("podman", "exit 125")
     other = host.podman("other")
     database = host.podman("db", labels=SHOP)
-    tracked = host.track(Supervisor.PODMAN, SHOP_DB)
+    tracked = host.track(SHOP_DB)
     ServiceFiles("app").environment.touch()
     answer = PODMAN.format(root=host.root)
     assert stop_with(tracked, lambda _: host.program("podman", answer)) == ["silent-engine:podman"]
@@ -419,12 +381,12 @@ def test_a_stop_does_not_wait_for_a_process_that_survives_the_kill(frozen_docker
 
 
 def test_a_poll_reads_no_file_of_a_bystander_unless_it_has_changed(host, monkeypatch):
-    monkeypatch.setattr(commands, "SETTLE_S", 0)
+    monkeypatch.setattr(state_files, "SETTLE_S", 0)
     host.podman("web")
     for number in range(20):
         host.podman(f"other{number}")
         config = host.docker(f"other{number}", policy="always")
-    claims = [Claim(Supervisor.DOCKER, WEB), Claim(Supervisor.PODMAN, WEB), Claim(Supervisor.PODMAN, SHOP_DB)]
+    claims = list(map(PayloadName.parse, ("docker:web", WEB, SHOP_DB)))
     engines.find(claims)
     host.reads.clear()
     host.calls()
@@ -435,29 +397,40 @@ def test_a_poll_reads_no_file_of_a_bystander_unless_it_has_changed(host, monkeyp
     assert len(engines.find(claims).guests) == 2
 
 
-def test_what_has_started_since_a_moment_is_described(host):
-    host.podman("early")
-    host.docker("stopped", policy="always")
-    time.sleep(0.05)
-    moment_s = time.monotonic() - 0.02
-    host.podman("db", "always", SHOP)
-    host.docker("web", host.run("id-web").pid, labels=SHOP)
-    qemu = host.spawn("sh", "-c", "echo; sleep 5; :", "guest=mail,debug-threads=on")
+@pytest.mark.parametrize(
+    ("name", "argument", "is_found"),
+    [
+        ("mail", "guest=mail,debug-threads=on", True),
+        ("mail", "guest=mail", True),
+        ("a,b", "guest=a,,b", True),
+        ("a", "guest=a,,b", False),
+        ("mail", "guest=mail2", False),
+    ],
+)
+def test_a_guest_is_known_by_its_name_with_or_without_further_options(host, name, argument, is_found):
+    qemu = host.spawn("sh", "-c", "echo; sleep 5; :", argument)
     qemu.stdout.readline()
-    host.write("run/libvirt/qemu/mail.pid", str(qemu.pid))
-    host.write("etc/libvirt/qemu/autostart/mail.xml", "")
-    guests = engines.started_since(moment_s)
-    assert {(guest.name, guest.project, guest.service, guest.restarts) for guest in guests} == {
-        ("db", "shop", "db", True),
-        ("web", "shop", "db", False),
-        ("mail", "", "", True),
-    }
-    assert all(guest.started_s <= time.monotonic() for guest in guests)
-    assert "id-early" not in "".join(host.calls())
+    host.write(f"run/libvirt/qemu/{name}.pid", str(qemu.pid))
+    assert observe(host.track(f"libvirt:{name}")).is_present == is_found
+
+
+def test_the_storage_is_where_the_last_drop_in_puts_it(host):
+    host.podman("web")
+    podman_store.GRAPH_ROOT.rename(host.root / "moved")
+    for path, root in (
+        ("etc/containers/storage.conf", "main"),
+        ("etc/containers/storage.conf.d/10-early.conf", "early"),
+        ("usr/share/containers/storage.conf.d/50-site.conf", "masked"),
+        ("etc/containers/storage.conf.d/50-site.conf", "moved"),
+        ("etc/containers/storage.conf.d/60-old.conf.bak", "backup"),
+    ):
+        host.write(path, f'[storage]\ngraphroot = "{host.root}/{root}"\n')
+    host.write("usr/share/containers/storage.rootful.conf.d/90-driver.conf", '[storage]\ndriver = "vfs"\n')
+    assert observe(host.track(WEB)).is_present
 
 
 def test_a_pid_file_whose_number_was_reused_names_no_process_of_the_container(host):
-    end(host.podman("web", "always"))
+    end(host.podman("web"))
     files = "run/containers/storage/vfs-containers/id-web/userdata"
     stranger = host.run("id-other")
     conmon = shutil.copy("/bin/sh", host.root / "conmon")
@@ -465,14 +438,14 @@ def test_a_pid_file_whose_number_was_reused_names_no_process_of_the_container(ho
     other_monitor.stdout.readline()
     host.write(f"{files}/pidfile", str(stranger.pid))
     host.write(f"{files}/conmon.pid", str(other_monitor.pid))
-    assert observe(host.track(Supervisor.PODMAN, WEB)) == CLEAR
+    assert observe(host.track(WEB)) == CLEAR
 
 
 def test_a_process_that_outlasts_the_main_one_in_its_cgroup_is_a_copy(host, monkeypatch):
     monkeypatch.setattr(podman_store.cgroups, "root", lambda: f"{host.root}/cgroup")
     web = host.podman("web")
     members = host.write("cgroup/id-web.scope/cgroup.procs", str(host.run("id-web").pid))
-    tracked = host.track(Supervisor.PODMAN, WEB)
+    tracked = host.track(WEB)
     observe(tracked)
     end(web)
     assert observe(tracked).is_present
@@ -490,7 +463,7 @@ def test_a_shortage_does_not_make_the_runner_forget_the_cgroup_of_a_container(ho
     monkeypatch.setattr(podman_store.cgroups, "root", lambda: f"{host.root}/cgroup")
     web = host.podman("web")
     members = host.write("cgroup/id-web.scope/cgroup.procs", str(host.run("id-web").pid))
-    tracked = host.track(Supervisor.PODMAN, WEB)
+    tracked = host.track(WEB)
     observe(tracked)
     end(web)
     with pytest.MonkeyPatch.context() as patch:
@@ -503,36 +476,8 @@ def test_a_shortage_does_not_make_the_runner_forget_the_cgroup_of_a_container(ho
 
 def test_a_stop_is_not_verified_while_a_kill_is_pending(host):
     web = host.podman("web")
-    tracked = host.track(Supervisor.PODMAN, WEB)
+    tracked = host.track(WEB)
     observe(tracked)
     assert tracked.kill_soon()
     end(web)
     assert observe(tracked).is_present
-
-
-@pytest.mark.parametrize("database", ["db.sql", "libpod/bolt_state.db"])
-@pytest.mark.parametrize("patterns", [WEB, SHOP_DB])
-def test_a_changed_restart_policy_is_noticed_or_else_assumed(host, impatient, database, patterns):
-    def restarts():
-        (guest,) = engines.find([Claim(Supervisor.PODMAN, patterns)]).guests
-        return guest.restarts
-
-    def update(policy, moment):
-        host.write("details/id-web", json.dumps(["id-web", SHOP, policy]) + "\n")
-        os.utime(host.write(f"var/lib/containers/storage/{database}", ""), (moment, moment))
-
-    host.podman("web", labels=SHOP)
-    update("no", 1)
-    assert not restarts()
-    update("always", 2)
-    assert restarts()
-    update("no", 3)
-    assert not restarts()
-    host.calls()
-    podman._memory.cache_clear()
-    assert not restarts()
-    assert "inspect" not in "".join(host.calls())
-    impatient()
-    host.silence_podman()
-    update("always", 4)
-    assert restarts()

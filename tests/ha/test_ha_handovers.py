@@ -14,7 +14,7 @@ from totemd.ha.admin.renaming import Renaming
 from totemd.ha.admin.requests import stop_request
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
-from totemd.ownership.rules import MANUAL, Contender, Terms, UnitPayload
+from totemd.ownership.rules import MANUAL, Contender, Terms
 from totemd.record import replace
 
 RENAMED = '[service.www]\nunit = "web"\n'
@@ -184,33 +184,12 @@ def test_the_wait_lasts_while_an_absent_owner_has_the_giver(cluster):
     assert cluster.definitions.keys() == {"web", "db"}
 
 
-PAYLOADS = (UnitPayload("web.service", "docker:a", is_confirmed=True), UnitPayload("web.service", "docker:b"))
-
-
-def pin_web(cluster):
-    other = UnitPayload("other.service", "docker:c")
-    edit_record(cluster, "web", pinned_to=1, pinned_by=("web.service", other.unit), payloads=(*PAYLOADS, other))
-
-
-def test_a_new_service_inherits_the_pin_and_the_payloads_of_its_units(cluster):
-    pin_web(cluster)
-    rename_web(cluster)
-    first = cluster.documents[f"{OWNERS}/www"]
-    assert (first.owner.instance, first.pinned_by, first.payloads) == ("", ("web.service",), PAYLOADS)
-    assert cluster.view().placement("www").eligibility.candidates == [1]
-
-
-def test_a_pin_that_cannot_pass_on_needs_an_acknowledgement(cluster):
-    pin_web(cluster)
-    cluster.refuses(SWAPPED, "unguarded:web.service", prune=True, force=True)
-    cluster.apply(f'{SWAPPED}acknowledge = "unguarded:web.service"', prune=True)
-    assert ("web.service",) in cluster.started.values()
-
-
-def test_a_pinned_service_may_give_an_address_away(cluster):
-    pin_web(cluster)
-    cluster.apply(CASES["address"][0])
-    assert cluster.started.keys() == {"web", "db"}
+@pytest.mark.parametrize("cure", ['payload = "docker:a"', 'acknowledge = "unfenced:web.service"'])
+def test_a_unit_that_has_used_an_engine_needs_a_name_in_its_next_service_too(cluster, cure):
+    edit_record(cluster, "web", pinned_to=1, pinned_by=("other.service", "web.service"))
+    cluster.refuses(SWAPPED, "web.service .*--payload", prune=True)
+    cluster.apply(SWAPPED + cure, prune=True)
+    assert cluster.started["db"] == ("web.service",)
 
 
 @pytest.mark.parametrize(("text", "taker"), [(RENAMED + DB, "www"), (SWAPPED, "db")])

@@ -28,7 +28,7 @@ from totemd.ha.service_file.writing import export
 from totemd.ha.settings import BLANK, BY_KEY, DEFAULTS, settings_of, with_values
 from totemd.ha.status import View
 from totemd.ownership.migration import Manner
-from totemd.ownership.rules import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord, UnitPayload
+from totemd.ownership.rules import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord
 from totemd.record import replace
 from totemd.releases import CURRENT, PREVIOUS, ClusterVersion, ProgramVersion
 from totemd.written import decode_text
@@ -345,16 +345,14 @@ def test_a_payload_belongs_to_one_service_and_passes_once_that_has_stopped(first
     assert list(cluster.view().snapshot.invalid) == [f"{DEFINITIONS}/worker"]
 
 
-def test_a_confirmed_payload_is_shown_and_is_named_by_another_service_only_by_force():
+def test_each_unit_that_uses_an_engine_needs_a_name_or_its_own_acknowledgement():
     cluster = Cluster("0.6.0")
-    cluster.define("db", on=1)
-    seen = UnitPayload("db.service", "compose:a/db", is_confirmed=True), UnitPayload("db.service", "docker:suspect")
-    cluster.documents[f"{OWNERS}/db"] = replace(cluster.documents[f"{OWNERS}/db"], payloads=seen)
-    assert cluster.view().service("db").confirmed_payloads == ("compose:a/db",)
-    cluster.refuses(WEB + 'payload = "compose:a"', "compose:a/db .* service db.*--force")
-    assert cluster.apply(WEB + 'payload = "docker:suspect"') == {"web": "start"}
-    assert cluster.apply(DB + 'payload = "compose:a"') == {"db": "none"}
-    assert cluster.view().service("db").confirmed_payloads == ()
+    uses = {"a.service": "runs `docker start`: --payload docker:a", "b.service": ""}
+    units = tuple(ManagedUnit(name, may_return=True, engine_use=text) for name, text in uses.items())
+    cluster._assess = lambda _: Assessment(units=units)
+    cluster.refuses(WEB, "a.service needs --payload .* runs `docker start`: --payload docker:a")
+    cluster.refuses(WEB + 'acknowledge = "unfenced:a.service"', "b.service needs --payload")
+    assert cluster.apply(WEB + 'payload = "docker:a"') == {"web": "start"}
 
 
 def test_services_can_divide_a_compose_project():

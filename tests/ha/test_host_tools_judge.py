@@ -1,6 +1,7 @@
 """The judge of `totemd_lab.failover --host-tools` can fail, and the seeds leave nothing out."""
 
 from contextlib import nullcontext
+from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
 
@@ -101,7 +102,7 @@ def test_a_living_owner_may_be_reset_only_for_a_takeover(hosts, monkeypatch, eve
     hosts.shell = lambda *_arguments: ""
     hosts.fencing = fencing
     with pytest.raises(Violation, match=verdict):
-        Episode(hosts, hosts.judge, WORKLOADS[workload]).apply(event, Random(0))
+        Episode(hosts, hosts.judge, replace(WORKLOADS[workload], is_named=True)).apply(event, Random(0))
 
 
 def test_a_host_may_be_reset_only_during_its_own_fault(hosts):
@@ -183,23 +184,23 @@ def test_a_bystander_must_return_after_a_restart_and_then_last(hosts):
 def pin(hosts, advice):
     hosts.problems = {"ling": "pinned", "tope": "pinned"}
     status = hosts.service_status("hake") | {"no_takeover": "pinned"}
-    status["nodes"][0]["warnings"] = [{"id": "unguarded:app.service", "text": advice}]
+    status["nodes"][0]["warnings"] = [{"id": "unfenced:app.service", "text": advice}]
     hosts.service_status = lambda _ask: status
 
 
-def test_a_pin_is_legal_only_for_an_unreadable_unit(hosts):
-    pin(hosts, "add `--payload compose:shop/web --payload docker:db`.")
-    with hosts.judge.pin_allowed():
+def test_a_service_may_stay_on_its_node_only_while_it_lacks_a_name(hosts):
+    pin(hosts, "add `--payload docker:db`.")
+    hosts.judge.await_advice("docker:db")
+    with hosts.judge.unnamed():
         hosts.judge.settle()
-        assert hosts.judge.await_verdict() == ["compose:shop/web", "docker:db"]
     with pytest.raises(Violation, match="false alarm"):
-        hosts.judge.await_verdict()
+        hosts.judge.name_payload("docker:db")
 
 
-def test_a_pin_needs_advice(hosts):
+def test_that_needs_advice(hosts):
     pin(hosts, "change the unit")
-    with pytest.raises(Violation, match="false alarm"), hosts.judge.pin_allowed():
-        hosts.judge.await_verdict()
+    with pytest.raises(Violation, match="unnoticed"):
+        hosts.judge.await_advice("docker:db")
 
 
 def test_two_short_rounds_have_each_payload_and_each_event_of_the_engines():

@@ -72,7 +72,6 @@ def assessment(faults, resources, payloads=()):
         why_not_live="no port is free" if "no port" in faults else "",
         why_not_now="QEMU is running its block job b (backup)" if "block job" in faults else "",
         payloads=payloads if "payload" in faults else (),
-        barring_payloads=("docker:lookalike",) if "lookalike" in faults else (),
     )
 
 

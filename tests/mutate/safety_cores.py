@@ -55,7 +55,7 @@ CORES = {
     "tasks": Core("services/tasks.py admin/tasks.py ipc/native/management/tasks.py", "services admin node"),
     "stops": Core("ipc/native/management/stops.py", "ipc/native/test_ipc_stops.py node/test_node_stops.py"),
     "service-file": Core(
-        "ha/admin/file_plan.py ha/admin/applying.py ha/admin/handovers.py ha/admin/bequests.py ha/store/put_back.py",
+        "ha/admin/file_plan.py ha/admin/applying.py ha/admin/handovers.py ha/store/put_back.py",
         "ha/test_ha_service_file.py ha/test_ha_handovers.py ha/test_ha_put_back.py",
     ),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),
@@ -67,7 +67,7 @@ CORES = {
     ),
     "supervisors": Core(
         "ha/runner/supervisors",
-        "ha/test_ha_confirmation.py ha/test_ha_stop_confirmation.py ha/test_ha_supervisors.py",
+        "ha/test_ha_supervisors.py ha/test_ha_engines.py",
         "ha/test_ha_engines.py",
     ),
     "copy": Core(

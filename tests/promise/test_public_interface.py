@@ -24,6 +24,8 @@ RELEASED = json.loads(Path(__file__).with_name("public_interface.json").read_tex
 REMOVED = {
     # A pattern for lines of `losses`, and the words with which the changelog names them.
     r".*: (--acknowledge|query acknowledge =) unfenced-disk": "`unfenced-disk`",
+    r".*\b(confirmed_payloads|barring_payloads)\b.*": "`{1}`",
+    r".*units\[\]\.(lifts_pin|payloads|dormant)\b.*": "`{1}`",
     r"totemctl simulate": "`totemctl simulate`",
     r"totemctl (pause|shutdown|kill|votes)": "`totemctl {1}`",
     r"totemctl cluster (doctor|node|drain|undrain|readmit|renew-session|remove)": "`totemctl cluster {1}`",

@@ -144,7 +144,7 @@ SETTINGS: Final = (
             _HOST, title="Shared"),
     Setting("payloads", "payload", Kind.LIST, "Payloads",
             f"the containers and guests that the units start, which totemd stops on every other node: {FORMS} "
-            "(default: those that are seen to start with the units)",
+            "(needed if a unit uses docker, podman or libvirt)",
             _HOST, metavar="KIND:NAME"),
 )
 # fmt: on

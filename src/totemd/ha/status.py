@@ -19,7 +19,6 @@ from totemd.ha.core.model.observation import (
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK, UNLOADABLE_STATE
-from totemd.ha.core.placing.dormancy import dormancy_warning
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.layout import Destination, partners_of
 from totemd.ha.core.placing.plan import destinations
@@ -188,8 +187,6 @@ class ServiceStatus:
     failing_disks: tuple[NodeId, ...] = ()
     """If `lack` is "replicas" only because the disks of some fail, their nodes."""
     timers: tuple[TimerStatus, ...] = ()
-    confirmed_payloads: tuple[str, ...] = ()
-    """The containers and guests that were seen to start with the units. `definition` has the named ones."""
 
     @property
     def unloadable(self) -> NodeCondition | None:
@@ -416,16 +413,7 @@ class View(Cluster):
             migration=migration if migration.source else None,
             failing_disks=self._failing_disks(name) if obstacle.lack == "replicas" else (),
             timers=tuple(self._timers(name, nodeid or self.ring.nodeid)),
-            confirmed_payloads=self.confirmed_payloads(name),
         )
-
-    def confirmed_payloads(self, name: str) -> tuple[str, ...]:
-        """Return the payloads that a service's owners have confirmed, as printable KIND:NAME. Names override them."""
-        stored = self.snapshot.owners.get(name)
-        definition = self.snapshot.definitions.get(name)
-        if stored is None or (definition and definition.payloads):
-            return ()
-        return tuple(sorted({printable(payload.name) for payload in stored.payloads if payload.is_confirmed}))
 
     def _timers(self, name: str, nodeid: NodeId) -> Iterator[TimerStatus]:
         """Yield the timers that a service has on a node."""
@@ -535,8 +523,6 @@ class View(Cluster):
         if cause and cause.effect is not Effect.BARS and (is_owner or has_copy or nodeid in self.absent_stores):
             cause = None
         reported = list(map(self._with_safe_advice, report.conditions))
-        if dormant := placement.sightings.dormant.get(nodeid):
-            reported.append(dormancy_warning(nodeid, dormant))
         conditions = shown_conditions(reported, definition.acknowledged, cause)
         if placement.eligibility.is_allowed(nodeid) and report.name:
             conditions += shown_unfenced(name, definition, report.units, self.machine(nodeid))
@@ -661,8 +647,6 @@ class View(Cluster):
             return State.WAITING, f"the service cannot start while {predecessor}"
         if found.state == State.STARTING and (placement.sightings.strays or awaits_answer):
             return State.WAITING, f"the service cannot start while {self.why_held_back(name)}"
-        if found.state == State.STARTING and (copy := placement.eligibility.why_second_copy(found.owner.nodeid)):
-            return State.WAITING, f"the service cannot start while {copy}"
         if found.state == State.FAILED and not self.in_maintenance(name):
             return State.STOPPING, reason
         return parse_published(found.state), reason

@@ -124,13 +124,13 @@ class Setup:
 
 @record
 class UnitPayload:
-    """A container or guest that has been seen to start with one of a service's units (OWN-42)."""
+    """A container or guest that release 0.6 has seen to start with one of a service's units. See `migrations`."""
 
     unit: str
     name: str
     """As in --payload."""
     is_confirmed: bool = False
-    """False if it is only suspected. It then pins the service, and is neither stopped nor guarded."""
+    """False if it was only suspected."""
 
 
 @record
@@ -184,6 +184,7 @@ class OwnerRecord:
     pinned_by: tuple[str, ...] = ()
     """The units that have such a payload there."""
     payloads: tuple[UnitPayload, ...] = ()
+    """Only carried on, until the definition has names."""
     ran_with: Setup = Setup()
     """What last ran on `ran_on`."""
     is_unproven: bool = False

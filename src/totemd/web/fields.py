@@ -102,8 +102,6 @@ def service_rows(service: ServiceStatus, overview: Overview, names: Mapping[int,
         return names.get(nodeid, f"node {nodeid}")
 
     rows = list(status_rows(service.definition, services, label)) if service.definition else []
-    if service.confirmed_payloads:
-        rows.append(("Confirmed payloads", ", ".join(service.confirmed_payloads)))
     if service.migration and not service.migration.is_under_way:
         rows.append(("Last move", service.migration.describe(label)))
     return rows + timer_rows(service)

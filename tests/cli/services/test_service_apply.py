@@ -4,10 +4,8 @@ import json
 
 import pytest
 
-from service_site import assessment
 from totemd.client import open_files
 from totemd.ha.core.model.paths import DEFINITIONS
-from totemd.record import replace
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.slow]
@@ -70,19 +68,6 @@ def test_a_rename_that_has_timed_out_is_finished_by_its_repeat(site, apply):
     site.ctl("service rename web www --timeout 30")
     assert (list(site.services()), site.active("www")) == (["db", "www"], ["hake"])
     assert site.services()["db"]["definition"]["after"] == ["www"]
-
-
-def test_a_renamed_service_stays_on_the_node_to_which_its_unit_is_pinned(site, apply, monkeypatch):
-    def with_pin(*arguments):
-        found = assessment(*arguments)
-        return replace(found, units=tuple(replace(unit, may_return=True) for unit in found.units))
-
-    with monkeypatch.context() as patch:
-        patch.setattr("service_site.assessment", with_pin)
-        apply(WEB)
-        site.ctl("service stop web --timeout 30")
-    apply(WEB.replace("web", "www").replace("hake, ling", "ling"), "--prune")
-    assert (list(site.services()), site.active("www")) == (["www"], ["hake"])
 
 
 def test_a_swap_follows_the_plan_of_a_dry_run(site, apply, tmp_path):

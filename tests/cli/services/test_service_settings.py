@@ -100,21 +100,19 @@ def test_the_best_running_copy_is_adopted(site, options, kept, stopped):
     assert "systemctl start nginx.service" in site.ctl("service remove web").out
 
 
-def test_the_preview_lists_the_payloads_that_are_stopped_and_those_that_bar_the_start(site):
+def test_the_preview_lists_the_payloads_that_are_stopped(site):
     def effects(options):
         nodes = json.loads(site.ctl(f"service set web {options} --dry-run --json").out)["preview"]["nodes"]
-        return [(node["stopped_payloads"], node["barring_payloads"]) for node in nodes]
+        return [node["stopped_payloads"] for node in nodes]
 
     site.changes(ADD)
-    site.hake.faults.update(("payload", "lookalike"))
+    site.hake.faults.add("payload")
     site.ling.faults.add("payload")
-    site.tope.faults.add("lookalike")
-    assert effects("--payload docker:a") == [([], []), (["docker:a"], []), ([], ["docker:lookalike"])]
+    assert effects("--payload docker:a") == [[], ["docker:a"], []]
     shown = site.ctl("service set web --payload docker:a").out
     assert "Stops on ling: docker:a\n" in shown
-    assert " on tope: docker:lookalike\n" in shown
     assert (stored(site).payloads, site.active(), site.hake.workloads["web"].stops) == (("docker:a",), ["hake"], 0)
-    assert effects("--unit b --payload docker:b")[0] == (["docker:a", "docker:b"], ["docker:lookalike"])
+    assert effects("--unit b --payload docker:b")[0] == ["docker:a", "docker:b"]
     for options in ("--unit b --payload docker:a", "--unit b --payload a", "--address 192.0.2.1/24 --payload docker:b"):
         site.ctl(f"service add other {options} --force", 1)
     assert list(site.services()) == ["web"]

@@ -12,7 +12,7 @@ from totemd.ha.core.power.fence_devices import RETEST_S, SAYS_OFF, TEST_S
 from totemd.ha.core.power.fencing import BACKOFF_S, START_S
 from totemd.ha.core.power.switching import joint_answer
 from totemd.ownership.marks import Mark
-from totemd.ownership.rules import AUTOMATIC, MANUAL, SETTLE_S, Terms, UnitPayload
+from totemd.ownership.rules import AUTOMATIC, MANUAL, SETTLE_S, Terms
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -139,8 +139,8 @@ def test_a_payload_that_returns_at_boot_pins_its_service_beyond_a_release_until_
     site.owner.leave()
     site.change(started=True)
     site.assert_nothing_happens(30)
-    assert "totemctl service acknowledge web unguarded:a" in site.placement.eligibility.obstacle(2)
-    site.change(acknowledged=("unguarded:a",))
+    assert "totemctl service acknowledge web unfenced:a" in site.placement.eligibility.obstacle(2)
+    site.change(acknowledged=("unfenced:a",))
     assert site.run(5) == [2]
 
 
@@ -150,33 +150,6 @@ def test_a_pin_outlasts_the_unmount_of_the_files_that_tell_of_the_payload():
     site.owner.workloads["web"].units = (UNITS["escapes"],)
     assert site.run(5) == []
     assert site.placement.eligibility.candidates == [1]
-
-
-def test_a_pin_for_a_start_is_lifted_although_the_service_does_not_run():
-    site = Site(warning="unguarded:a", terms=Terms(1, 1, 2))
-    site.change(started=False)
-    site.owner.workloads["web"].units = (replace(UNITS["escapes"], lifts_pin=True),)
-    assert site.run(5) == []
-    assert not site.record.pinned_to
-
-
-def test_a_confirmation_outlasts_a_release_and_only_a_running_service_forgets_it():
-    payloads = (UnitPayload("a", "docker:web", is_confirmed=True),)
-    site = Site(warning="escapes:a", terms=Terms(1, 1, 2))
-    site.owner.workloads["web"].units = (replace(UNITS["escapes"], payloads=payloads),)
-    site.run(2)
-    workload = site.owner.workloads["web"]
-    workload.is_slow = True
-    site.change(started=False)
-    site.run(1)
-    workload.units = (UNITS["escapes"],)
-    site.run(1)
-    workload.state = State.STOPPED
-    assert site.run(5) == []
-    assert site.record.payloads == payloads
-    site.change(started=True)
-    assert site.run(5)
-    assert not site.record.payloads
 
 
 def test_a_pin_follows_the_payload_while_the_mode_stays_manual():

@@ -96,7 +96,7 @@ def test_no_fencing_helps_against_a_payload_without_a_name(settings):
         assert required_proof(defined(**settings), units, Machine(True)) is Proof.ADMINISTRATOR_DESPITE_FENCING
         assert required_proof(defined(), units, Machine()) is Proof.ADMINISTRATOR_DESPITE_FENCING
     text = why_unfenced("web", defined(**settings), [UNNAMED], Machine(True))
-    assert ("is not named" in text, "--payload" in text, "fence set" in text) == (True, True, False)
+    assert ("has no guard" in text, "--payload" in text, "fence set" in text) == (True, True, False)
     accepted = defined(acknowledged=("unfenced:b.service",))
     assert required_proof(accepted, [UNNAMED], Machine()) is Proof.TIME
 

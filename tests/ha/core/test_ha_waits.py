@@ -11,7 +11,6 @@ from totemd.ha.core.lifecycle.leaving import AWAIT_S, IDLE_TENURE_S
 from totemd.ha.core.lifecycle.waits import CATCH_UP_S, LOOK_S, START_MAX_S, Awaited, Wait
 from totemd.ha.core.local.starts import START_SLOT_S, STARTS_MAX, StartQueue
 from totemd.ha.core.model.definitions import Resources, Supervision
-from totemd.ha.core.model.observation import CLEAR, Activity, combine, maybe_present, pinned_here, unseen
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.unit_group import UnitGroup
@@ -145,19 +144,6 @@ def test_no_node_starts_a_service_while_another_one_keeps_its_unit(keeper, ackno
     units.scope.awaited.clear()
     cluster.nodes[keeper].probed = units.suspicion()
     assert cluster.run() == [1]
-
-
-@pytest.mark.parametrize("other", [CLEAR, maybe_present("no answer"), unseen("no memory", CLEAR)])
-def test_the_payload_that_pins_a_service_is_reported_but_only_another_doubt_delays_the_start(other):
-    """OWN-42."""
-    cluster, owner = running(allow=(1,))
-    cluster.change(started=False)
-    assert cluster.run() == []
-    owner.probed = combine(pinned_here("web is running"), other)
-    cluster.run()
-    assert cluster.placement.eligibility.observation(1).activity is Activity.UNKNOWN
-    cluster.change(started=True)
-    assert cluster.run() == ([1] if other is CLEAR else [])
 
 
 @pytest.mark.parametrize("revision", [0, 1])

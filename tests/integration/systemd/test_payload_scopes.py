@@ -27,15 +27,16 @@ ExecStop=-{stop}
 IDLES = f"{supervisors.IMAGE} /bin/sleep 7000"
 
 
-def add(site, name, **commands):
+def add(site, engine, name, **commands):
     site.node("hake").write(f"/etc/systemd/system/{name}.service", UNIT.format(**commands))
-    site.shell("hake", f"totemctl service add {name} --unit {name}.service --allow hake --watchdog 10")
+    options = f"--payload {engine}:{name} --allow hake --watchdog 10"
+    site.shell("hake", f"totemctl service add {name} --unit {name}.service {options}")
 
 
 def add_container(site, engine, name, options="", probe=""):
     site.shell("hake", f"{engine} create --init --network host --name {name} {options} {IDLES}")
     probe = probe or f"{engine} exec {name} /bin/true"
-    add(site, name, start=f"{engine} start {name}", probe=probe, stop=f"{engine} stop {name}")
+    add(site, engine, name, start=f"{engine} start {name}", probe=probe, stop=f"{engine} stop {name}")
 
 
 def shut_down(site):
@@ -61,9 +62,8 @@ def module_site(request):
         for name in ("mail", "other"):
             hake.write(f"/srv/{name}.xml", supervisors.domain_xml(name))
             hake.must("virsh", "define", f"/srv/{name}.xml")
-        add(
-            site, "mail", start="virsh start mail", probe="virsh list --name | grep -qx mail", stop="virsh destroy mail"
-        )
+        probe = "virsh list --name | grep -qx mail"
+        add(site, "libvirt", "mail", start="virsh start mail", probe=probe, stop="virsh destroy mail")
         add_container(site, "podman", "wiki", probe="podman ps | grep -qw wiki")
         # This stop command also needs a new scope.
         backup = f"docker run --rm --network host {supervisors.IMAGE} /bin/true"

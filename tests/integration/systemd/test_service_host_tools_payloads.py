@@ -12,6 +12,8 @@ from totemd_lab.failover.host_tools.workloads import installers
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900), pytest.mark.long, pytest.mark.debian13]
 
 CASES = [
+    ("plain", "coincidence"),
+    ("podman-labels", "power-cut"),
     ("podman", "slow-owner-move"),
     ("podman-python", "slow-standby"),
     ("compose-env", "power-cut"),

@@ -40,7 +40,8 @@ class Site(DebianServers):
         self.install_units({"wiki.service": WIKI})
         self.shell("hake", "totemctl files wait")
         self.judge = Programs(stack, PROGRAMS)
-        self.shell("hake", "totemctl service add wiki --unit wiki.service --watchdog 10 --stop-limit 5")
+        options = "--payload podman:wiki --watchdog 10 --stop-limit 5"
+        self.shell("hake", f"totemctl service add wiki --unit wiki.service {options}")
         self.wait("the service runs", self.hosts, 60)
 
     @staticmethod

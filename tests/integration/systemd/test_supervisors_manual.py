@@ -118,7 +118,7 @@ def typed(request):
         site.ctl("files mkdir -p /agents")
         site.ctl("files put /agents/news.ocf", "heartbeat:VirtualDomain\nconfig=/srv/news.xml\nforce_stop=true\n")
         site.ctl(f"service add news --unit ha-ocf@news.service {PLACEMENT}")
-        site.ctl(f"service add blog --unit blog.service {PLACEMENT}")
+        site.ctl(f"service add blog --unit blog.service --payload docker:blog {PLACEMENT}")
         yield site
 
 
@@ -137,7 +137,7 @@ def test_the_owner_keeps_its_restart_policies_and_has_no_warning(site):
     site.shell("hake", "systemctl restart docker")
     site.wait_until_on("hake", SERVICES | BYSTANDERS)
     site.wait("all are recognized", lambda: "not automatic" not in site.ctl("service status", check=False))
-    assert "unguarded" not in site.ctl("service status", check=False)
+    assert "--payload" not in site.ctl("service status", check=False)
 
 
 @pytest.mark.debian13
@@ -203,40 +203,26 @@ def test_an_owner_that_is_cut_off_ends_its_copies_without_a_reset(site):
     site.wait_for_runner("ling")
 
 
-@pytest.mark.parametrize("engine", ["docker", "podman"])
-def test_an_unnamed_container_pins_its_service_and_a_lookalike_is_left_alone(site, engine):
-    name = f"unnamed-{engine}"
-    command = f"{engine} run -d --init --restart always --network host --env-file /dev/null localhost/app /bin/sleep 73"
-
+def test_a_unit_that_is_edited_to_use_an_engine_stays_on_its_node_until_its_payload_is_named(site):
     def status():
-        return site.ctl(f"service status {name}", check=False)
+        return site.ctl("service status edited", check=False)
 
-    def running_on(host):
-        listing = site.shell(host, f"{engine} ps --no-trunc")
-        return [line.split()[-1] for line in listing.splitlines() if "sleep 73" in line]
-
-    site.install_units({f"{name}.service": f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}\n"})
-    added = site.ctl(f"service add {name} --unit {name}.service {PLACEMENT}")
-    assert "not automatic, because an unidentified container" in added
-    site.wait("the service is pinned", lambda: "may return on node" in status())
-    assert "may return on node" in site.ctl(f"service move {name} ling", check=False)
-    assert "put --name" in status()
-
-    site.shell("ling", command)
-    (lookalike,) = running_on("ling")
-    site.ctl(f"service stop {name}")
-    site.wait("status names the container that is left", lambda: running_on("hake")[0] in status(), 60)
-    assert running_on("ling") == [lookalike]
-
-    for host in BOTH:
-        (container,) = running_on(host)
-        site.shell(host, f"{engine} rm -f {container}")
-    site.ctl(f"service remove {name}")
+    site.install_units({"edited.service": "[Service]\nExecStart=sleep infinity\n"})
+    site.ctl(f"service add edited --unit edited.service {PLACEMENT}")
+    command = "docker run --rm --init --name edited localhost/app /bin/sleep 73"
+    site.install_units({"edited.service": f"[Service]\nExecStart={command}\nExecStop=docker stop edited\n"})
+    site.ctl("service restart edited")
+    site.wait("health suggests the name", lambda: "--payload docker:edited" in site.ctl("health", check=False), 60)
+    assert "not automatic" in status()
+    assert "name it with --payload" in site.ctl("service move edited ling", check=False)
+    site.ctl("service set edited --payload docker:edited")
+    site.wait("it may move", lambda: site.is_ready("ling", ["edited"]) and "not automatic" not in status(), 60)
+    site.ctl("service move edited ling")
+    site.ctl("service remove edited")
 
 
 def test_a_payload_is_named_without_a_restart_and_its_stop_is_announced(site):
     site.gather("hake", SERVICES)
-    site.wait("it is confirmed", lambda: "compose:shop/web (confirmed)" in site.ctl("service status shop", check=False))
     before = site.judge.now("shop")
     site.type(steps(PAGE, "What belongs to a service"))
     assert site.judge.now("shop") == before

@@ -141,8 +141,6 @@ def _remarks(difference: ServiceDifference, preview: Preview | None) -> Iterator
     nodes = preview.nodes if preview else ()
     for text in by_text((node.name, ", ".join(node.stops + node.stopped_payloads)) for node in nodes):
         yield f"stops on {text}"
-    for text in by_text((node.name, ", ".join(node.barring_payloads)) for node in nodes):
-        yield f"cannot start elsewhere while this runs on {text}"
 
 
 def _setting_lines(difference: ServiceDifference) -> Iterator[str]:

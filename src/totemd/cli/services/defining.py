@@ -62,7 +62,5 @@ def preview_lines(preview: Preview) -> Iterator[str]:
             yield f"Keeps running on {node.name}, without a restart"
     for line in by_text((node.name, ", ".join(node.stops + node.stopped_payloads)) for node in preview.nodes):
         yield f"Stops on {line}"
-    for line in by_text((node.name, ", ".join(node.barring_payloads)) for node in preview.nodes):
-        yield f"Is not stopped, and bars a start elsewhere while it runs on {line}"
     yield preview.failover
     yield from preview.failed_check

@@ -120,7 +120,6 @@ def _details(view: View, service: ServiceStatus) -> str:
             automatic += ", by powering it off"
         rows += [
             *status_rows(definition, view.names, view.label),
-            ("Payloads", ", ".join(f"{payload} (confirmed)" for payload in service.confirmed_payloads)),
             *(("Manages", f"on {line}") for line in unit_lines(service.nodes)),
             *timer_rows(service),
             ("Checked", checking if definition.follow or parts.check or times.check_command else ""),

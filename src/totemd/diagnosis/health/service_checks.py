@@ -14,7 +14,6 @@ from totemd.ha.core.model.warning_kinds import (
     CUT_OFF,
     DEAD_FILES,
     DIFFERING_DISKS,
-    DORMANT,
     DRBD_SETTINGS,
     DUPLICATE_MAC,
     FROZEN_DISK,
@@ -200,7 +199,7 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
 
 def _other_warnings(node: NodeFitness) -> str:
     # An outdated disk or a failed trial is the node's problem already.
-    known = (*_LACKS, *_PATHS, *_DOUBTS, *_WORK, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED, DORMANT)
+    known = (*_LACKS, *_PATHS, *_DOUBTS, *_WORK, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED)
     # That kind is out of date once the service runs.
     others = (one for one in _open_warnings(node) if one.kind not in (*known, UNFENCED, UNLOADABLE_STATE))
     return "; ".join(one.text for one in others if not (one.harms_clients or one.is_problem))
@@ -328,7 +327,6 @@ def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) ->
         yield found("service_failover.unmanaged")
     for node in service.nodes:
         yield from _warnings(service, node, {UNOBSERVED: "service_failover.unobserved"})
-        yield from _warnings(service, node, {DORMANT: "service_failover.dormant"})
     if service.definition is None or service.definition.maintenance or service.state != State.RUNNING:
         # The data are on one disk, whether or not they are in use.
         for node in service.nodes:

@@ -284,11 +284,6 @@ RULES: Final = {
         "fix that, or make sure that the service is not active there and run `{command}`",
         "totemctl service acknowledge {service} {warning:quoted}",
     ),
-    "service_failover.dormant": Rule(
-        "service {service} may get a second copy on {nodes}: {text}",
-        "start totemd-services on that node, or accept the risk with `{command}`",
-        "totemctl service acknowledge {service} {warning:quoted}",
-    ),
     "service_failover.invalid": Rule(
         "the shared file {path} is invalid: {error}",
         "correct or delete that file; `{command}` shows the effect",

@@ -7,7 +7,6 @@ from typing import TypeAlias
 from totemd.client.errors import Refused
 from totemd.ha.admin import storage
 from totemd.ha.admin.access import Writes, check_writable, fits_one_transaction
-from totemd.ha.admin.bequests import Bequest
 from totemd.ha.admin.defining import definition_writes, with_forced_units
 from totemd.ha.admin.differences import ServiceAction, ServiceDifference, ServiceEffect, SettingDifference, digest
 from totemd.ha.admin.handovers import Handover, find_handovers, is_wanted, present_units
@@ -26,7 +25,7 @@ from totemd.ha.admin.settings import (
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.migrations import with_named_mounts
-from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.warning_kinds import VITAL, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import EXCERPT_LINE, written_settings
@@ -270,10 +269,13 @@ class FilePlan:
             # With a vital unit, only --force stores the plan.
             new = with_forced_units(new, answers)
         target = view.placement(name).target if old else 0
-        return self._with_bequest(name, definition_writes(view, name, new, self.previews.get(name), target))
+        return self._after_givers(name, definition_writes(view, name, new, self.previews.get(name), target))
 
-    def _with_bequest(self, name: str, writes: Writes) -> Writes:
-        """Add what the givers of the service's units know about them. Raise Refused if a pin would be lost."""
+    def _after_givers(self, name: str, writes: Writes) -> Writes:
+        """Make the definition a later request than any of the services from which it gets units.
+
+        A guest's saved memory has the number of its request. That must show the stop, after which the disk may change.
+        """
         path = f"{DEFINITIONS}/{name}"
         new = writes[path]
         assert isinstance(new, Definition)
@@ -282,14 +284,9 @@ class FilePlan:
         givers = {self._given_units[unit] for unit in self._given_units.keys() & units} - {name}
         if not givers:
             return writes
-        bequest = Bequest(self.view, name, givers, units)
-        writes = {**writes, path: bequest.numbered(new)}
-        # An adoption needs a reservation in place of such a record.
-        if f"{OWNERS}/{name}" not in writes and (first := bequest.first_record(new)):
-            return {**writes, f"{OWNERS}/{name}": first}
-        if text := bequest.why_pin_is_needed(new):
-            raise Refused("invalid", text)
-        return writes
+        stored = self.view.snapshot.definitions
+        number = max([new.request, *(stored[giver].request + 1 for giver in givers)])
+        return {**writes, path: replace(new, request=number, started_since=number if new.started else 0)}
 
     def _answers_after_stops(self, name: str) -> dict[NodeId, Assessment]:
         """What the nodes have found running for a giver is not there to be adopted."""
@@ -352,7 +349,7 @@ class FilePlan:
     def _stopped_payloads(self, name: str) -> tuple[str, ...]:
         if name not in self.awaited and name not in self.stopping:
             return ()
-        return (*self._stored[name].payloads, *self.view.service(name).confirmed_payloads)
+        return self._stored[name].payloads
 
     def is_renamed(self, name: str) -> bool:
         """Return whether all units of a pruned service pass to other services."""

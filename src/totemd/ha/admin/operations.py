@@ -45,7 +45,6 @@ from totemd.ha.core.model.migrations import former_ids
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import (
     ADDRESS_TAKEN,
-    DORMANT,
     DUPLICATE_MAC,
     SHARED_DISK,
     STRAY_COPY,
@@ -73,8 +72,6 @@ REPORTS_S: Final = 10.0
 
 This includes the time that totemd-services may need to start on those nodes.
 """
-START_PIN_S: Final = 30.0
-"""Seconds to wait for the end of a pin that only covers a start (OWN-42)."""
 
 
 @record
@@ -310,8 +307,6 @@ class Admin:
             before = set(definition.acknowledged)
             current = {one.id for node in nodes for one in node.warnings}
             current.update(view.placement(name).eligibility.pins)
-            # A node that was removed from the cluster has no row.
-            current |= {f"{DORMANT}:{nodeid}" for nodeid in view.placement(name).sightings.dormant}
             known = ", ".join(sorted(current)) or "none"
             if not (ids or undo):
                 raise Refused("invalid", f"name the warnings to accept by their ids; those of {name}: {known}")
@@ -346,7 +341,6 @@ class Admin:
         plan: list[PlannedMove] = []
         warnings: list[str] = []
         self._wait_for_report(name, nodeid)
-        self._wait_while(partial(_is_pinned_for_start, name=name), START_PIN_S)
         answers = try_guests(self._access, self.view(), [name], nodeid).get(name, {})
 
         def decide(view: View) -> Writes:
@@ -385,7 +379,6 @@ class Admin:
 
     def rebalance(self, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
         """Move the services that would be better placed elsewhere, and no others."""
-        self._wait_while(_has_any_pin_for_start, START_PIN_S)
         self._access.await_stores()
         view = self._access.current_view()
         check_writable(view, ())
@@ -487,7 +480,6 @@ class Admin:
 
         A repeat tries the moves again that the node has given up.
         """
-        self._wait_while(partial(_has_pin_for_start, nodeid=nodeid), START_PIN_S)
         before = self.view_for_forecast()
         moved = before.owned_by(nodeid)
         plan: list[PlannedMove] = []
@@ -671,26 +663,6 @@ def _why_not_spread(plan: Collection[PlannedMove], versions: Mapping[str, int], 
     if failures and not texts:
         raise Refused("failed", "\n".join(failures))
     return "".join(texts)
-
-
-def _is_pinned_for_start(view: View, name: str) -> bool:
-    """Return whether a service has a pin that will end by itself. The owner warns of any other."""
-    if not (view.ring.quorate and name in view.snapshot.definitions):
-        return False
-    placement = view.placement(name)
-    pins = placement.eligibility.pins
-    report = placement.sightings.fitness.get(placement.standing.owner)
-    if not pins or report is None:
-        return False
-    return not any(one.is_warning and one.id in pins for one in report.conditions)
-
-
-def _has_pin_for_start(view: View, nodeid: NodeId) -> bool:
-    return any(_is_pinned_for_start(view, name) for name in view.owned_by(nodeid))
-
-
-def _has_any_pin_for_start(view: View) -> bool:
-    return any(_is_pinned_for_start(view, name) for name in view.snapshot.definitions)
 
 
 def _destinations_of_drain(view: View, forecast: Forecast) -> dict[str, Destination]:

@@ -1,21 +1,25 @@
 """Concludes from the nodes' answers what a definition would do, and whether to refuse it. No IO."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 
-from totemd.documents import InvalidDocument
 from totemd.errors import printable
 from totemd.ha.admin.judgement import has_run
 from totemd.ha.admin.order import holdup
-from totemd.ha.admin.settings import has_new_check, has_new_followed_check, keeps_running, payloads_beyond, same_parts
+from totemd.ha.admin.settings import has_new_check, has_new_followed_check, keeps_running, same_parts
 from totemd.ha.core.local.check_times import detection_s, short_startup_s
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
-from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
-from totemd.ha.core.placing.risks import Proof, is_accepted, required_proof, unfenced_units, why_time_is_no_proof
+from totemd.ha.core.placing.risks import (
+    Proof,
+    accepts_second_copy,
+    is_accepted,
+    required_proof,
+    unfenced_units,
+    why_time_is_no_proof,
+)
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.settings import BLANK
 from totemd.ha.status import (
@@ -48,8 +52,6 @@ class NodePreview:
     """The active units that would be stopped."""
     stopped_payloads: tuple[str, ...] = ()
     """The running containers and guests that would be stopped, each as KIND:NAME."""
-    barring_payloads: tuple[str, ...] = ()
-    """Those that may be the service's. They would keep running, and bar its start on the other nodes."""
 
 
 @record
@@ -96,7 +98,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
             stays = node.allowed and keeps_running(view, name, old, new)
             nodes[index] = _undisturbed(node) if stays else _with_present_parts(view, name, old, node)
     refusals = list(_refusals(view, nodes, answers))
-    refusals += _confirmed_for_others(view, name, payloads_beyond(new, old or BLANK))
+    refusals += _unnamed(view, new, nodes)
     units = (*new.resources.units, *(unit.name for node in nodes for unit in node.units))
     if len(nodes) == 2 and not view.ring.witness and resources_of(units):
         refusals.append("DRBD would freeze whenever one of the two nodes fails: add a witness first")
@@ -161,20 +163,22 @@ def _passing_nowhere(view: View, trials: Mapping[NodeId, Assessment]) -> Iterato
         yield f"no node would run the service, because the check passes on none ({'; '.join(causes)})"
 
 
-def _confirmed_for_others(view: View, name: str, named: Sequence[PayloadName]) -> Iterator[str]:
-    if not named:
+def _unnamed(view: View, new: Definition, nodes: Sequence[NodePreview]) -> Iterator[str]:
+    """Refuse the units that use an engine without a name, also those that have shown it in another service (OWN-42)."""
+    if new.payloads:
         return
-    for other, definition in view.snapshot.definitions.items():
-        if other == name or not definition.started:
-            continue
-        for text in view.confirmed_payloads(other):
-            with suppress(InvalidDocument):
-                if any(map(PayloadName.parse(text).overlaps, named)):
-                    yield f"{text} starts with service {other}, so both would run it"
+    seen = {unit for record in view.snapshot.owners.values() for unit in record.pinned_by}
+    texts = []
+    for node in nodes:
+        for unit in node.units if node.allowed else ():
+            if (unit.may_return or unit.name in seen) and not accepts_second_copy(new, unit.name):
+                use = printable(unit.engine_use) or "uses docker, podman or libvirt"
+                texts.append((node.name, f"{unit.name} needs --payload KIND:NAME, because it {use}"))
+    yield from (f"on {line}" for line in by_text(texts))
 
 
 def _undisturbed(node: NodePreview) -> NodePreview:
-    return replace(node, stops=(), stopped_payloads=(), barring_payloads=())
+    return replace(node, stops=(), stopped_payloads=())
 
 
 def _with_present_parts(view: View, name: str, old: Definition, owner: NodePreview) -> NodePreview:
@@ -182,7 +186,7 @@ def _with_present_parts(view: View, name: str, old: Definition, owner: NodePrevi
     service = view.service(name)
     current = [unit.name for node in service.nodes if node.nodeid == owner.nodeid for unit in node.units]
     stops = dict.fromkeys((*(current or old.resources.units), *owner.stops))
-    payloads = dict.fromkeys((*old.payloads, *service.confirmed_payloads, *owner.stopped_payloads))
+    payloads = dict.fromkeys((*old.payloads, *owner.stopped_payloads))
     return replace(owner, stops=tuple(stops), stopped_payloads=tuple(payloads))
 
 
@@ -246,7 +250,6 @@ def _on_node(view: View, name: str, new: Definition, nodeid: NodeId, answer: Ass
         units=shown_units(answer.units),
         stops=tuple(dict.fromkeys(map(printable, (*answer.active, *answer.dependents)))),
         stopped_payloads=tuple(map(printable, answer.payloads)),
-        barring_payloads=tuple(map(printable, answer.barring_payloads)),
     )
 
 

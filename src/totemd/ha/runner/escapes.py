@@ -70,6 +70,7 @@ async def examine(units: Iterable[Unit]) -> None:
         for unit in new:
             unit.handover = predict(unit, _start_commands(unit))
             unit.shares_storage |= any(map(takes_disk, map(" ".join, (*unit.starts, *unit.helpers))))
+            unit.engine_lines = _with_client(map(" ".join, (*unit.starts, *unit.helpers)))
         with trio.move_on_after(READ_TIMEOUT_S):
             results = await in_thread(
                 lambda: [(*_read(unit), _shares_storage(unit)) for unit in new],
@@ -83,7 +84,12 @@ async def examine(units: Iterable[Unit]) -> None:
 
 
 def _read(unit: Unit) -> tuple[str, bool]:
+    unit.engine_lines = _with_client(start_lines(unit))
     return predict(unit, _lines(_start_commands(unit))), os.path.exists(host_files.CLAIMS / unit.name)
+
+
+def _with_client(lines: Iterable[str]) -> tuple[str, ...]:
+    return tuple(line for line in lines if re.search("docker|podman|virsh", line))
 
 
 def takes_disk(line: str) -> bool:
@@ -108,11 +114,6 @@ def _shares_storage(unit: Unit) -> bool:
 def stops_through_supervisor(unit: Unit) -> bool:
     """Return whether what ExecStartPre= or ExecStartPost= hands over is a unit's payload, and not its prerequisite."""
     return any(map(SUPERVISOR_CLIENT.search, unit.stop_commands))
-
-
-def is_only_through_helpers(unit: Unit) -> bool:
-    """Return whether a unit hands its payload over, but not in ExecStart=. May block."""
-    return bool(unit.handover) and not predict(unit, _lines(map(" ".join, unit.starts)))
 
 
 def start_lines(unit: Unit) -> Iterator[str]:

@@ -20,8 +20,7 @@ from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.guests.qemu import lookout
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
-from totemd.ha.runner.supervisors.preview import Preview
-from totemd.ha.runner.supervisors.watch import last_start
+from totemd.ha.runner.supervisors.watch import Preview
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.threads import in_thread
@@ -90,10 +89,9 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
             active.add(unit_name)
         elif not seen.is_absent:
             objections.append(seen.evidence)
-    handed_over = Preview(Scope(), (), {})
+    handed_over = Preview(Scope(), ())
     try:
-        starts = {unit.name: await last_start(systemd, unit.name) for unit in members if unit.name in active}
-        handed_over = await in_thread(Preview, scope, definition.named_payloads, starts, abandon_on_cancel=True)
+        handed_over = await in_thread(Preview, scope, definition.named_payloads, abandon_on_cancel=True)
     except OperatorError as error:
         objections.append(f"a container or guest may be active: {error}")
     active.update(handed_over.active)
@@ -101,7 +99,6 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
     vital = _vital((*members, *dependents))
     objections += vital.values()
     warnings = {caveat.id: caveat for caveat in caveats(scope)}
-    warnings |= {caveat.id: caveat for caveat in handed_over.warnings}
     obstacle, forecasts = weigh_obstacles(probed)
     warnings |= {caveat.id: caveat for caveat in forecasts}
     escaped = {}
@@ -123,7 +120,6 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
         shared_disks = await in_thread(drivers.identities, scope.members, abandon_on_cancel=True)
     return Assessment(
         payloads=tuple(handed_over.stopped),
-        barring_payloads=tuple(handed_over.barring),
         shared_disks=shared_disks,
         mounted_disks=tuple(unit.source for unit in members if unit.is_disk),
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), obstacle),

@@ -2,13 +2,11 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.observation import (
     CLEAR,
     Observation,
@@ -24,7 +22,6 @@ from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.patience import KILL_WAIT_S, Patience
 from totemd.ha.runner.scope import Role, Scope
-from totemd.ha.runner.supervisors.doubts import unguarded
 from totemd.ha.runner.supervisors.watch import Supervised
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
@@ -37,8 +34,6 @@ SELF_TIMED_MAX_S: Final = 86400.0
 """By how much a step of a stop that systemd times may outlast its timeout. A unit can extend that again and again."""
 EXIT_WAIT_S: Final = 300.0
 """How long a runner that is to exit still waits for a silent engine. After that, the stop has failed."""
-FAILED_STARTS_MAX: Final = 2
-"""How many starts in a row may fail beside a running payload that is not confirmed, before it bars the next."""
 RECHECK_S: Final = 1.0
 _EXIT_POLL_S: Final = 0.05
 _AT_ONCE: Final = "ignore-dependencies"
@@ -55,11 +50,9 @@ class UnitGroup:
         """By unit, the processes that were last seen outside its cgroup, with their start times."""
         self.patience = Patience()
         self._exit_by = inf
-        self._starts_beside_suspect = 0
-        """How many starts in a row have failed while a payload that is not confirmed was running before them."""
         self._woken = trio.Event()
         self.payloads = Payloads(systemd, self.wake)
-        self.supervised = Supervised(systemd, self._is_up, self.wake)
+        self.supervised = Supervised(self._is_up, self.wake)
 
     def _is_up(self, name: str) -> bool:
         return name in self.states and self.states[name].is_up
@@ -77,9 +70,6 @@ class UnitGroup:
     def note_exit(self) -> None:
         """Take note that the runner has been told to exit."""
         self._exit_by = min(self._exit_by, clock() + EXIT_WAIT_S)
-
-    def forget_failed_starts(self) -> None:
-        self._starts_beside_suspect = 0
 
     def wake(self) -> None:
         """End the current or next `wait`."""
@@ -117,7 +107,6 @@ class UnitGroup:
 
     async def start(self, kept: Collection[str], before_next: Callable[[], Awaitable[None]]) -> None:
         """Start the units in order, until one fails. A restart has left those in `kept` alone. Raises OSError."""
-        is_beside_suspect = not self.supervised.suspicion().is_absent
         await self.wait_for_systemd()
         for state in self.states.values():
             state.forget()
@@ -125,8 +114,6 @@ class UnitGroup:
             if name not in self.states or (name in kept and self.scope.members[name].unit.is_task):
                 continue
             await self._guard_payloads(name)
-            brought = self.states.keys() & self.scope.reach([name], lambda unit: unit.pulls)
-            self.supervised.begin_start(other for other in brought if self.states[other].is_down)
             await before_next()
             if name not in self.states:
                 continue
@@ -134,11 +121,8 @@ class UnitGroup:
             with suppress(Silent if name in self.scope.listed else OSError):
                 await self._systemd.start(name)
             await self._wait_until(lambda: not self._has_job(self._watched()))
-            await self.supervised.end_start()
             if name in self.scope.listed and self.states[name].job_failure:
-                self._starts_beside_suspect = self._starts_beside_suspect + 1 if is_beside_suspect else 0
                 return
-        self.forget_failed_starts()
         await before_next()
 
     async def start_despite_shutdown(self, before_next: Callable[[], Awaitable[None]]) -> None:
@@ -151,11 +135,9 @@ class UnitGroup:
             if name not in self.states or not self.states[name].is_down:
                 continue
             await self.supervised.guard()
-            self.supervised.begin_start([name])
             await before_next()
             await self._systemd.start(name, _AT_ONCE)
             await self._wait_for_job(name)
-            await self.supervised.end_start()
             if name in self.states and self.states[name].job_failure:
                 raise OSError(await self.describe_failure(name))
         await before_next()
@@ -167,7 +149,7 @@ class UnitGroup:
         return any(self.states[name].has_job for name in names if name in self.states)
 
     async def _guard_payloads(self, name: str) -> None:
-        """Read what a unit's start will hand to other supervisors, which remember it from their first moment."""
+        """Guard what a unit's start will hand to other supervisors, which remember it from their first moment."""
         await self.supervised.guard()
         brought = self.scope.reach([name], lambda unit: unit.pulls)
         readers = set(filter(self.supervised.lacks_files, brought))
@@ -214,10 +196,7 @@ class UnitGroup:
                 return f"{name} failed: {reason}"
             result = await self._systemd.get(name, name.rpartition(".")[2].capitalize(), "Result")
         cause = state.job_failure if result == "success" else result
-        text = f"{name} failed ({cause})" if cause else f"{name} is not active"
-        if self._starts_beside_suspect and (evidence := self.supervised.suspicion().evidence):
-            return f"{text}, probably because {evidence}"
-        return text
+        return f"{name} failed ({cause})" if cause else f"{name} is not active"
 
     async def lost_binding(self, findings: Findings) -> str:
         """Return why systemd, rather than a person, has requested a stop: a unit named in BindsTo= is gone."""
@@ -251,12 +230,6 @@ class UnitGroup:
             evidence = escapes.OBSERVED if unit.name in self.escaped else ""
             yield self.supervised.describe(escapes.with_evidence(unit, evidence))
 
-    def supervision_warnings(self) -> list[Condition]:
-        """Return the warnings about payloads that a node could run without noticing."""
-        cause = "some of its processes have left its cgroup: run the payload inside the unit"
-        unexplained = (name for name, member in self.scope.members.items() if not member.unit.handover)
-        return [unguarded(name, cause) for name in unexplained if name in self.escaped]
-
     # Stopping
 
     async def stop(self, unit: Unit, limit_s: float, guest_limit_s: float) -> None:
@@ -288,24 +261,13 @@ class UnitGroup:
                 await self._wait_for_exit(unit, KILL_WAIT_S)
 
     async def _stop_guests(self, name: str, limit_s: float) -> None:
-        self.patience.allow(limit_s)
-        await self.supervised.stop(name, limit_s)
-        # A failed stop would cost the host. The core still ends this wait at the deadline for lost quorum.
         tracker = self.supervised.tracker
-        if await tracker.wait_for_administrator(
-            name, partial(self._stays_in_doubt, name), self._extend_wait_for_engines
-        ):
-            self.patience.allow(limit_s)
-            await self.supervised.stop(name, limit_s)
+        self.patience.allow(limit_s)
+        await tracker.stop(name, limit_s)
+        # A failed stop would cost the host. The core still ends this wait at the deadline for lost quorum.
         if await tracker.wait_for_engines(name, self._extend_wait_for_engines):
             self.patience.allow(limit_s)
-            await self.supervised.stop(name, limit_s)
-
-    async def _stays_in_doubt(self, name: str) -> bool:
-        # A question that fails is no reason to give up the host.
-        with suppress(OSError, MemoryError):
-            return await self._is_in_doubt(name)
-        return True
+            await tracker.stop(name, limit_s)
 
     async def _extend_wait_for_engines(self) -> bool:
         """Return False once the runner must exit, as at a host shutdown, which ends an engine only after it."""
@@ -327,12 +289,6 @@ class UnitGroup:
             # systemd skips the stop command after an interrupted start.
             with trio.move_on_after(limit_s):
                 await self._wait_until(lambda: state.active != "activating")
-        stop = self.supervised.begin_stop(unit.name)
-        await self._run_stop_job(unit, state, limit_s)
-        if stop and state.is_down:
-            self.supervised.end_stop(unit.name, stop)
-
-    async def _run_stop_job(self, unit: Unit, state: UnitState, limit_s: float) -> None:
         if not await self._systemd.is_shutting_down():
             await self._request_stop(unit, state, "replace", limit_s)
             if not (state.has_job and state.is_up):
@@ -414,10 +370,7 @@ class UnitGroup:
 
     def suspicion(self) -> Observation:
         """Return why a stopped service may be active here all the same."""
-        seen = self.supervised.suspicion()
-        # A command such as `virsh start` fails for as long as its payload runs, as after an autostart.
-        if self._starts_beside_suspect >= FAILED_STARTS_MAX and not seen.is_absent:
-            seen = combine(seen, unable(f"the start keeps failing, probably because {seen.evidence}"))
+        seen = CLEAR
         for name, other in self.scope.awaited.items():
             evidence = f"{name} has yet to stop as a part of service {other}"
             seen = combine(maybe_present(evidence), unable(evidence, KEPT_UNIT), seen)

@@ -66,13 +66,6 @@ def _commands(properties: Mapping[str, Any], *keys: str) -> tuple[tuple[str, ...
     return tuple((path, *words[1:]) for key in keys for path, words, *_ in properties.get(key, ()))
 
 
-def _gains_root(properties: Mapping[str, Any]) -> bool:
-    """Return whether a start command has the prefix "+" or "!", with which it ignores User=."""
-    keys = ("ExecStartPreEx", "ExecStartEx", "ExecStartPostEx")
-    flags = {flag for key in keys for command in properties.get(key, ()) for flag in command[2]}
-    return not flags.isdisjoint(("privileged", "no-setuid"))
-
-
 def _timeout_s(properties: Mapping[str, Any], key: str) -> float:
     """Return a service's timeout, or the only one of a mount or socket; 0 if the unit has none."""
     timeout_us: int = properties.get(key, properties.get("TimeoutUSec", 0))
@@ -143,9 +136,6 @@ class Unit:
         self.starts = _commands(properties, "ExecStart")
         self.helpers = _commands(properties, "ExecStartPre", "ExecStartPost")
         self.stop_commands = tuple(map(" ".join, _commands(properties, "ExecStop", "ExecStopPost")))
-        self.environment: tuple[str, ...] = tuple(properties.get("Environment", ()))
-        self.environment_files: tuple[tuple[str, bool], ...] = tuple(properties.get("EnvironmentFiles", ()))
-        """Each with whether it is optional."""
         # systemd marks an optional directory with "!".
         self.directory: str = properties.get("WorkingDirectory", "").lstrip("!") or "/"
         self.is_root = properties.get("User", "") in ("", "root", "0")
@@ -163,9 +153,10 @@ class Unit:
         self.user: str = "" if user.isdecimal() else user
         account_user = "" if self.is_root else properties["User"]
         self.account = Account(account_user, properties.get("Group", ""), names("SupplementaryGroups"))
-        self.gains_root = _gains_root(properties)
         self.handover: str | None = None
         """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
+        self.engine_lines: tuple[str, ...] = ()
+        """The lines of its start commands and their scripts that mention an engine; set with `handover`."""
         self.has_claims = False
         """Whether containers or guests were recorded as the unit's when it was examined."""
 

@@ -143,8 +143,6 @@ class SystemdWorkload:
         self._follower.configure(definition)
         if definition.revision != self.revision:
             self._host.inventory.forget(())
-        if definition != self.definition:
-            self._parts.units.forget_failed_starts()
         if definition.resources != self.definition.resources:
             self._readdresser.wanted = None
         self.definition = definition
@@ -257,8 +255,7 @@ class SystemdWorkload:
         self._starter.note_record(record)
         if record is None:
             return
-        pinned_by = record.pinned_by if record.pinned_to == self._host.nodeid else ()
-        if self._parts.units.supervised.recall(record.payloads, pinned_by, has_run=bool(record.ran_on)):
+        if self._parts.units.supervised.recall(record, is_here=record.pinned_to == self._host.nodeid):
             self._observer.reconsider()
             self.wake()
 
@@ -422,7 +419,7 @@ class SystemdWorkload:
             async with trio.open_nursery() as tasks:
                 tasks.start_soon(self._follower.run)
                 tasks.start_soon(self._parts.timers.run)
-                tasks.start_soon(self._parts.units.supervised.kill_on_request)
+                tasks.start_soon(self._parts.units.supervised.tracker.kill_on_request)
                 while not self.closed:
                     with trio.CancelScope() as self._phase_scope:
                         await self._try_phase()

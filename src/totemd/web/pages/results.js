@@ -28,7 +28,6 @@ export function servicePreview({ changed, preview, warnings }) {
     ...preview.addresses.map((address) => `Adds on the owner: ${address}`),
     ...preview.nodes.filter((node) => node.nodeid === preview.adopt).map((node) => `Keeps running on ${node.name}, without a restart`),
     ...byText(preview.nodes, (node) => [...node.stops, ...(node.stopped_payloads ?? [])].join(", ")).map((line) => `Stops on ${line}`),
-    ...byText(preview.nodes, (node) => node.barring_payloads?.join(", ")).map((line) => `Is not stopped, and bars a start elsewhere while it runs on ${line}`),
     preview.failover,
     ...(preview.failed_check ?? []),
   ];

@@ -177,19 +177,10 @@ class Context:
         return self.examination.complete and self.succession.is_over
 
     @property
-    def has_suspect(self) -> bool:
-        """Whether a node cannot rule out that it has a copy (OWN-33, OWN-42)."""
-        sightings = self.placement.sightings
-        return bool(sightings.unobserved) or any(map(self.is_other_node, sightings.sole_candidates))
-
-    @property
     def is_stopped_elsewhere(self) -> bool:
-        """Whether a start here would add no copy to those that other nodes may have (OWN-12, OWN-33, OWN-42)."""
-        # An adoption starts nothing.
-        if self.placement.eligibility.missed_nodes and self.state not in FOREIGN:
-            return False
+        """Whether a start here would add no copy to those that other nodes may have (OWN-12, OWN-33)."""
         # A restart in place adds none.
-        is_in_doubt = self.has_suspect and not self.copy.has_started
+        is_in_doubt = self.placement.sightings.unobserved and not self.copy.has_started
         return self.is_examined and not self.placement.sightings.strays and not is_in_doubt
 
     @property
@@ -197,8 +188,7 @@ class Context:
         """Whether a move would only end the service, because no other node would take it (OWN-33)."""
         if self.placement.sightings.strays:
             return self.state in SUPERVISED
-        is_barred_elsewhere = self.placement.sightings.unobserved or self.placement.eligibility.missed_nodes
-        return bool(is_barred_elsewhere) and self.copy.has_started
+        return bool(self.placement.sightings.unobserved) and self.copy.has_started
 
     # Migrations and maintenance
 

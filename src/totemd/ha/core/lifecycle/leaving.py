@@ -38,7 +38,7 @@ def release(context: Context, stop: Stop) -> None:
     last_blame = blame.as_owner(context) if is_own else after_loss(blame.standing(context))
     migration = context.arrival.at_release(context.departure.migration)
     last = replace(context.failback.counted(stored), blame=last_blame, migration=migration)
-    # OWN-42: the stop may have confirmed a payload. Another node's pin is not this one's to change.
+    # OWN-42: a unit may have used an engine since the last write. Another node's evidence must stay.
     if is_own and stored.pinned_to in (0, context.nodeid):
         last = publishing.with_payloads(context, last)
     is_shutdown = stop.purpose is Purpose.SHUTDOWN

@@ -11,7 +11,6 @@ from totemd.ownership.rules import (
     MANUAL,
     OwnerRecord,
     Terms,
-    UnitPayload,
 )
 from totemd.ownership.states import FOREIGN, PUBLISHED, State
 from totemd.record import replace
@@ -113,30 +112,15 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
 
 
 def with_payloads(context: Context, last: OwnerRecord) -> OwnerRecord:
-    """Update the payloads and the pin together, so that a pin never ends before its confirmation is stored."""
-    units = context.workload.units
-    nodeid = context.process.me.nodeid
-    payloads = tuple(payload for unit in units for payload in unit.payloads)
-    returning = returning_units(context.definition, units)
-    # Only a node that runs the service can tell that a payload is gone.
-    if context.state is not State.RUNNING:
-        lifted = {unit.name for unit in units if unit.lifts_pin}
-        # A confirmation would end the wait for an absent node, which gets no guard.
-        if context.placement.eligibility.missed_nodes:
-            payloads = tuple(payload for payload in payloads if not payload.is_confirmed)
-            lifted = set()
-        payloads = _merged(last.payloads, payloads)
-        if last.pinned_to == nodeid:
-            # The files that tell of the payload may be on a disk that is not mounted now.
-            kept = [name for name in last.pinned_by if name not in lifted]
-            returning = tuple(dict.fromkeys((*kept, *returning)))
-    return replace(last, pinned_to=nodeid if returning else 0, pinned_by=returning, payloads=payloads)
-
-
-def _merged(stored: tuple[UnitPayload, ...], seen: tuple[UnitPayload, ...]) -> tuple[UnitPayload, ...]:
-    """Return both, without the suspicions that a confirmation has replaced."""
-    both = dict.fromkeys((*stored, *seen))
-    return tuple(one for one in both if one.is_confirmed or replace(one, is_confirmed=True) not in both)
+    """Record the units that use an engine without a name, so that the service stays on this node (OWN-42)."""
+    nodeid = context.nodeid
+    returning = returning_units(context.definition, context.workload.units)
+    if context.definition.payloads:
+        last = replace(last, payloads=())
+    elif last.pinned_to == nodeid and context.state is not State.RUNNING:
+        # A new runner may not have looked at the units yet.
+        returning = tuple(dict.fromkeys((*last.pinned_by, *returning)))
+    return replace(last, pinned_to=nodeid if returning else 0, pinned_by=returning)
 
 
 def is_write_late(context: Context) -> bool:

@@ -36,7 +36,7 @@ def _adds(context: Context) -> bool:
 
 def _is_free_elsewhere(context: Context) -> bool:
     """Return whether no other node can have an address that this one would add (OWN-12, OWN-33, OWN-41)."""
-    return context.is_examined and not (context.placement.sightings.strays or context.has_suspect)
+    return context.is_examined and not (context.placement.sightings.strays or context.placement.sightings.unobserved)
 
 
 def is_on_record(context: Context) -> bool:

@@ -8,7 +8,7 @@ from totemd.ha.core.model.entries import with_findings
 from totemd.ha.core.model.observation import Ability, Observation, combine, unlikely
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, KEPT_UNIT, LEAVING, UNOBSERVED
-from totemd.ha.core.placing.risks import Proof, accepts_second_copy
+from totemd.ha.core.placing.risks import Proof
 from totemd.ownership.states import State
 
 
@@ -20,7 +20,7 @@ def _awaits_unit(context: Context) -> bool:
 def _doubt(context: Context) -> Condition | None:
     """Return a warning if this host may have a copy, although the runner has neither started nor seen one."""
     seen = context.workload.observation
-    if not (context.is_stopped and seen.suggests_copy) or seen.bars_only_others or _awaits_unit(context):
+    if not (context.is_stopped and seen.suggests_copy) or _awaits_unit(context):
         return None
     return Condition(UNOBSERVED, str(context.nodeid), f"a copy cannot be ruled out, because {seen.evidence}")
 
@@ -30,10 +30,6 @@ def _is_unobserved(context: Context) -> bool:
     return doubt is not None and doubt.id not in context.definition.acknowledged
 
 
-def _is_sole_candidate(context: Context) -> bool:
-    return context.is_stopped and context.workload.observation.bars_only_others
-
-
 def _objects(context: Context) -> bool:
     """Return whether this host leaves the units alone, so that no node may start them (OWN-44)."""
     objection = context.objection
@@ -41,24 +37,13 @@ def _objects(context: Context) -> bool:
 
 
 def _may_have_copy(context: Context) -> bool:
-    return _is_unobserved(context) or _is_sole_candidate(context) or _awaits_unit(context) or _objects(context)
-
-
-def _dormant(context: Context) -> tuple[str, ...]:
-    """Return the payloads that a boot would start here. A pin has its own ways out, such as a takeover."""
-    record = context.ownership.record
-    pinned_by = record.pinned_by if record and record.pinned_to == context.nodeid else ()
-    payloads: list[str] = []
-    for unit in context.workload.units:
-        if unit.dormant and not (unit.name in pinned_by or accepts_second_copy(context.definition, unit.name)):
-            payloads += unit.dormant
-    return tuple(payloads)
+    return _is_unobserved(context) or _awaits_unit(context) or _objects(context)
 
 
 def may_give_up(context: Context) -> bool:
     """Return whether the service is absent here, or other nodes know that it may not be (OWN-33)."""
     sightings = context.placement.sightings
-    is_known = context.nodeid in (*sightings.unobserved, *sightings.strays, *sightings.sole_candidates)
+    is_known = context.nodeid in (*sightings.unobserved, *sightings.strays)
     return is_known or not _may_have_copy(context)
 
 
@@ -105,9 +90,7 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
         check_fails=bool(context.followed.failure) and bar is not None and bar.kind == FOLLOWED_CHECK,
         # Release 0.6 reads this; it goes with the next release.
         power_fenced=context.nodeid in context.placement.fenceable and promises.proof(context) is Proof.POWER_OFF,
-        unobserved=_is_unobserved(context) or _is_sole_candidate(context),
-        is_sole_candidate=_is_sole_candidate(context),
-        dormant=_dormant(context),
+        unobserved=_is_unobserved(context),
         has_receiver=workload.transfer.has_receiver,
     )
     return with_findings(entry, seen, conditions, context.definition.acknowledged)

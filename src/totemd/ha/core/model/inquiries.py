@@ -130,8 +130,6 @@ class Assessment:
     """The devices and images that `units` mount."""
     payloads: tuple[str, ...] = ()
     """The running containers and guests that totemd stops unless this node owns the service, each as KIND:NAME."""
-    barring_payloads: tuple[str, ...] = ()
-    """Those that only fit what the units seem to start. They are never stopped, but bar a start on other nodes."""
     followed_mistake: str = ""
     """Why the followed check cannot be run here at all."""
     health_mistake: str = ""

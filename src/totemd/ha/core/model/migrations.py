@@ -1,7 +1,7 @@
 """Reads the reports, owner records and definitions that earlier releases have left in the shared files.
 
-These files are never converted on disk. A write to an owner record would stop its service (OWN-9), and only a node
-itself writes its report. Otherwise `decode` suffices: it ignores unknown keys, and a missing one gets its default.
+Only confirmed payloads are converted on disk. A write to an owner record would stop its service (OWN-9), and only
+a node itself writes its report. Otherwise `decode` suffices: it ignores unknown keys, and a missing one is the default.
 """
 
 from collections.abc import Collection
@@ -13,6 +13,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.observation import Ability, Activity
+from totemd.ha.core.model.payload_names import PayloadName, parse_valid
 from totemd.ha.core.model.reports import Fitness, ManagedUnit
 from totemd.ownership.rules import OwnerRecord, Setup
 from totemd.record import replace
@@ -76,8 +77,13 @@ def without_former_warnings(entry: Fitness) -> Fitness:
     if not former:
         return entry
     outside = {one.subject for one in former if one.kind == "outside-work"}
-    units = tuple(replace(unit, escapes=True) if unit.name in outside else unit for unit in entry.units)
-    return replace(entry, units=units, conditions=tuple(one for one in entry.conditions if one not in former))
+    # That warning has the suggested names.
+    advice = {one.subject: one.text.partition("because ")[2] for one in former if one.kind == "unguarded"}
+    units = []
+    for unit in entry.units:
+        use = f"has this warning: {advice[unit.name]}" if unit.name in advice else ""
+        units.append(replace(unit, escapes=unit.escapes or unit.name in outside, engine_use=use))
+    return replace(entry, units=tuple(units), conditions=tuple(one for one in entry.conditions if one not in former))
 
 
 def without_former_hazards(answer: Assessment) -> Assessment:
@@ -117,3 +123,23 @@ def with_named_mounts(written: Collection[str], stored: Collection[str]) -> set[
 def lacks_fencing(record: OwnerRecord) -> bool:
     """Return whether a record's mode is manual because a unit lacks fencing."""
     return record.escapes or record.unfenced_disk
+
+
+def confirmed_names(record: OwnerRecord) -> list[PayloadName]:
+    """Return the payloads that release 0.6 has seen to start with the service's units."""
+    return list(parse_valid(sorted({one.name for one in record.payloads if one.is_confirmed})))
+
+
+def suspected_names(record: OwnerRecord) -> list[PayloadName]:
+    """Return those that have only started at the same time."""
+    return list(parse_valid(sorted({one.name for one in record.payloads if not one.is_confirmed})))
+
+
+def with_confirmed_names(definition: Definition, record: OwnerRecord | None) -> Definition | None:
+    """Return the definition with the record's confirmations as its names, if it lacks them and they are complete.
+
+    Beside a pin they are not, and names would end it. They are guarded all the same.
+    """
+    if record is None or definition.payloads or record.pinned_by or not (names := confirmed_names(record)):
+        return None
+    return replace(definition, payloads=tuple(map(str, names)))

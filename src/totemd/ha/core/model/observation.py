@@ -46,8 +46,6 @@ class Observation:
     """Whether the runner cannot look, after it last saw the service present."""
     max_age_s: int = 0
     """The age at which the runner would have made it unknown; 0 if it follows events, or the bound is not known."""
-    is_pinned_here: bool = False
-    """Whether the activity is unknown only because of a payload that pins the service to this node (OWN-42)."""
 
     @property
     def is_absent(self) -> bool:
@@ -59,18 +57,12 @@ class Observation:
 
     @property
     def is_unobserved(self) -> bool:
-        """Whether the activity is unknown in a way that bars a start on this node."""
-        return self.activity is Activity.UNKNOWN and not self.is_pinned_here
+        return self.activity is Activity.UNKNOWN
 
     @property
     def suggests_copy(self) -> bool:
         """Whether a start on another node could be a second copy."""
         return not (self.is_absent or self.has_lapsed)
-
-    @property
-    def bars_only_others(self) -> bool:
-        """Whether only this node can start the service without adding a copy."""
-        return self.is_pinned_here and self.suggests_copy
 
     @property
     def is_only_suspected(self) -> bool:
@@ -130,14 +122,6 @@ def maybe_present(evidence: str) -> Observation:
     return Observation(Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX])
 
 
-def pinned_here(evidence: str, *, bars_others: bool = True) -> Observation:
-    """The part may be active. A start here would add no second copy."""
-    assert evidence
-    return Observation(
-        Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX], has_lapsed=not bars_others, is_pinned_here=True
-    )
-
-
 def unseen(evidence: str, last: Observation) -> Observation:
     """The runner lacks the means to look, such as memory or its store. `last` is the previous observation."""
     assert evidence
@@ -189,9 +173,8 @@ def combine(*parts: Observation) -> Observation:
         most_active.has_lapsed,
         most_active.was_present,
         max_age_s,
-        most_active.is_pinned_here and not any(part.is_unobserved for part in parts),
     )
 
 
 def _activity_rank(part: Observation) -> tuple[bool, ...]:
-    return part.is_present, part.suggests_copy, part.is_unobserved, not part.is_absent
+    return part.is_present, part.suggests_copy, not part.is_absent

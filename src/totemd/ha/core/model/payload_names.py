@@ -1,6 +1,8 @@
 """Names the containers and guests that a unit starts outside its own cgroup, as in `--payload docker:web`."""
 
 import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
@@ -87,3 +89,10 @@ class PayloadName:
         if self.service:
             return f"{self.kind}:{self.name}/{self.service}"
         return f"{self.kind}:{self.name}"
+
+
+def parse_valid(texts: Iterable[str]) -> Iterator[PayloadName]:
+    """Skip what is invalid, such as a kind that only a later release knows."""
+    for text in texts:
+        with suppress(InvalidDocument):
+            yield PayloadName.parse(text)

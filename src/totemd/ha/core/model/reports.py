@@ -8,7 +8,6 @@ from totemd.ha.core.model.observation import UNEXAMINED, Ability, Activity
 from totemd.ha.core.model.templates import payload_of
 from totemd.ha.core.model.warning_kinds import kind_of
 from totemd.ids import NodeId
-from totemd.ownership.rules import UnitPayload
 from totemd.record import record
 from totemd.releases import PREVIOUS, Release, release_of
 
@@ -56,13 +55,9 @@ class ManagedUnit:
     needs_stop_command: bool = False
     """Whether, apart from that, only its stop command may end what it has set up for the service."""
     may_return: bool = False
-    """Whether another supervisor is known to start its payload at a boot, and no guard can prevent that."""
-    lifts_pin: bool = False
-    """Whether a start or a stop has shown that `may_return` has no cause left (OWN-42)."""
-    payloads: tuple[UnitPayload, ...] = ()
-    """What the owner record should say about it."""
-    dormant: tuple[str, ...] = ()
-    """Its proposed payloads that have no guard here, and that a boot would start."""
+    """Whether it uses docker, podman or libvirt for something that has no guard, and that a boot may start (OWN-42)."""
+    engine_use: str = ""
+    """The evidence for that and any suggested names, as a clause that follows "it"."""
     outside_work: str = ""
     """The evidence for `escapes`, as a clause."""
 
@@ -178,10 +173,6 @@ class Fitness:
     """As in `Transfer`. An owner record can still tell of a migration long after its receiver has ended."""
     conditions: tuple[Condition, ...] = ()
     """All of them, the gravest first, and the acknowledged ones last."""
-    is_sole_candidate: bool = False
-    """Whether `unobserved` is only for a proposed payload on the pinned node, which may itself start (OWN-42)."""
-    dormant: tuple[str, ...] = ()
-    """Those in `units` for which neither a pin nor an acknowledgement accounts. They count while the node is absent."""
 
 
 @record

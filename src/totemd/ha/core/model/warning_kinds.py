@@ -4,8 +4,6 @@ from typing import Final
 
 UNFENCED: Final = "unfenced"
 """The kind of warning about a unit that prevents an automatic takeover, for lack of proof that it has stopped."""
-UNGUARDED: Final = "unguarded"
-"""The kind of warning about such a payload that cannot be identified, so that a second copy would go unnoticed."""
 # The kinds of warning about an active unit that does not run, what a unit needs to start, and an address in use.
 FROZEN_UNIT: Final = "frozen"
 MISSING: Final = "missing"
@@ -55,13 +53,13 @@ STALLED_STANDBY: Final = "stalled-standby"
 # The kinds of warning about a copy that was stopped, and about a node that cannot tell whether it has one.
 STRAY_COPY: Final = "stray"
 UNOBSERVED: Final = "unobserved"
-DORMANT: Final = "dormant"
-"""The warning about an absent node that may start an unguarded copy at its next boot."""
 LATE_STOP: Final = "late-stop"
 """The warning that an old owner has missed its deadline."""
 # The kinds of warning about a unit that the host needs, and an address that is not free, in an unchecked definition.
 VITAL: Final = "vital"
 ADDRESS_TAKEN: Final = "address-taken"
+NO_GUARD: Final = "no-guard"
+"""A node may start a new unit or payload at its boot. A node that cannot write a guard reports this as a bar."""
 UNWATCHED: Final = "unwatched"
 """A source's result has expired."""
 # The kinds that concern a service as a whole, and so are no warnings.
@@ -87,5 +85,5 @@ def kind_of(warning: str) -> str:
 
 def is_momentary(warning: str) -> bool:
     """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
-    kinds = UNOBSERVED, DORMANT, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK, ADDRESS_TAKEN
+    kinds = UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK, ADDRESS_TAKEN
     return kind_of(warning) in kinds

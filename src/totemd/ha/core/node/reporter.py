@@ -83,8 +83,6 @@ class Reporter:
         self._host = host
         self._path = f"{NODES}/{me.nodeid}"
         self._entries: dict[str, Fitness] = {}
-        self._stand_ins: dict[str, Fitness] = {}
-        """The entries of unexamined services for which an earlier runner has reported a dormant payload (OWN-42)."""
         self._short_entries: dict[str, Fitness] = {}
         self._entry_bytes = 0
         """The size to which those were cut."""
@@ -115,10 +113,6 @@ class Reporter:
 
     def update(self, name: str, fitness: Fitness | None) -> None:
         """Set or, with None, remove the entry of service `name`."""
-        if fitness is None:
-            fitness = self._stand_ins.get(name)
-        else:
-            self._stand_ins.pop(name, None)
         if fitness == self._entries.get(name):
             return
         can_wait = self._may_amend and name not in self._entries and not (fitness and fitness.stray)
@@ -141,11 +135,6 @@ class Reporter:
         """Take note of the stored report."""
         self._may_amend = len(snapshot.definitions) > FEW_SERVICES_MAX
         found = snapshot.reports.get(self._me.nodeid)
-        if self._read_at == -inf:
-            self._take_over_dormant(snapshot)
-        for name in sorted(self._stand_ins.keys() - snapshot.definitions.keys()):
-            del self._stand_ins[name]
-            self.update(name, None)
         self._read_at, self._is_invalid = read_at, self._path in snapshot.invalid
         if read_at >= self._written_at and found is not self._stored:
             # What is read during a write may or may not include it. Another read follows.
@@ -155,13 +144,6 @@ class Reporter:
                 self._is_due = True
                 self._amendments = None
             self._stored = found
-
-    def _take_over_dormant(self, snapshot: Snapshot) -> None:
-        """Keep the other nodes waiting, because the boot may have started what the last report has warned of."""
-        for name, last in snapshot.fitness.get(self._me.nodeid, {}).items():
-            if last.dormant:
-                self._stand_ins[name] = Fitness(name, stray=True, unobserved=True, dormant=last.dormant)
-                self.update(name, None)
 
     def step(self, now: float, overlap: str, *, leaving: bool) -> None:
         """Write the report if it has changed, and update `signals`."""

@@ -1,14 +1,17 @@
 """The logic of totemd-services: runs a node's highly available services, reports on them and feeds the watchdog."""
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from itertools import count
 from math import inf
 from typing import Final
 
+from totemd.documents import InvalidDocument, encode
 from totemd.ha.core.lifecycle.service import Service
 from totemd.ha.core.local.migration_queue import MigrationQueue
 from totemd.ha.core.local.situation import Process, Situation
 from totemd.ha.core.local.starts import StartQueue
+from totemd.ha.core.model.migrations import with_confirmed_names
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.signals import Signal, Signals, as_entry, sendable
 from totemd.ha.core.model.snapshot import Snapshot
@@ -31,6 +34,7 @@ from totemd.wire.witness import Stake
 
 BYSTANDERS_PER_STEP: Final = 48
 """News that concerns all services is spread over several steps, so that it delays no poll and no deadline."""
+NAMING_RETRY_S: Final = 5.0
 BYSTANDER_PAUSE_S: Final = 1.0
 """The pause between those steps while services start. A start takes dozens of turns of the event loop."""
 
@@ -94,6 +98,7 @@ class Runner:
         self._restart: DaemonRestart | None = None
         self._owns_watchdog = False
         self._watchdog_s = 0
+        self._naming_at = -inf
         self._stake = Stake.NONE
         self._stakes: dict[str, Stake] = {}
 
@@ -138,6 +143,20 @@ class Runner:
         self.poll_s = min((one.definition.terms.poll_s for one in self.services.values()), default=POLL_MAX_S)
         if is_placed or self._claims() != self._planned_claims:
             self._plan()
+        self._name_confirmed(snapshot, now)
+
+    def _name_confirmed(self, snapshot: Snapshot, now: float) -> None:
+        """Write what release 0.6 has confirmed into the definitions. The revision stays, so nothing restarts."""
+        if now < self._naming_at:
+            return
+        for name, definition in snapshot.definitions.items():
+            if named := with_confirmed_names(definition, snapshot.owners.get(name)):
+                self._naming_at = now + NAMING_RETRY_S
+                path = f"{DEFINITIONS}/{name}"
+                with suppress(InvalidDocument):
+                    named.validate()
+                    snapshot.check_room(name, named)
+                    self._host.write(path, encode(named), snapshot.versions[path], lambda *_: None)
 
     def _claims(self) -> dict[str, NodeId]:
         return {name: self._process.me.nodeid for name, one in self.awake.items() if one.ownership.claims}

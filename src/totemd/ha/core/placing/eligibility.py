@@ -16,8 +16,7 @@ from totemd.ha.core.model.observation import (
     present,
     unable,
 )
-from totemd.ha.core.model.warning_kinds import DORMANT, EMULATED, UNGUARDED, UNSTARTABLE
-from totemd.ha.core.placing.dormancy import may_be_new
+from totemd.ha.core.model.warning_kinds import EMULATED, UNFENCED, UNSTARTABLE
 from totemd.ha.core.placing.refuges import plight_of
 from totemd.ha.core.placing.risks import accepts_second_copy
 from totemd.ha.core.placing.sightings import Sightings
@@ -55,8 +54,6 @@ class Eligibility:
         """Why a node is ruled out although its report has no problem."""
         self.pins = self._find_pins()
         """The warnings that keep the service on its last node until they are acknowledged (OWN-14)."""
-        self.missed_nodes = self._find_missed_nodes()
-        """The absent nodes that must get a guard when the service starts, and so hold up that start (OWN-42)."""
 
         able = [nodeid for nodeid in sightings.fitness if not self.obstacle(nodeid)]
         self._doubts = self._find_doubts(able)
@@ -155,8 +152,6 @@ class Eligibility:
             return "the node cannot write to the shared files"
         if self.pins and (pin := self._why_pinned(nodeid)):
             return pin
-        if copy := self.why_second_copy(nodeid):
-            return copy
         if fitness is None:
             return self._unless_refused(nodeid, NOT_EXAMINED)
         return ""
@@ -174,9 +169,13 @@ class Eligibility:
 
     def _find_pins(self) -> list[str]:
         record = self._standing.record
-        if record is None:
+        if record is None or not record.pinned_by:
             return []
-        return [f"{UNGUARDED}:{unit}" for unit in record.pinned_by if not accepts_second_copy(self._definition, unit)]
+        # Nobody updates a released record, but the node reports once it guards the new names.
+        report = self._sightings.fitness.get(record.pinned_to)
+        if self._definition.payloads and report and not any(unit.may_return for unit in report.units):
+            return []
+        return [f"{UNFENCED}:{unit}" for unit in record.pinned_by if not accepts_second_copy(self._definition, unit)]
 
     def _why_pinned(self, nodeid: NodeId) -> str:
         record = self._standing.record
@@ -185,29 +184,8 @@ class Eligibility:
             return ""
         command = shlex.join(["totemctl", "service", "acknowledge", self._name, *self.pins])
         return (
-            f"an unidentified container or guest may return on node {record.pinned_to}: "
-            f"do what the service's warning says, or accept a second copy with `{command}`"
-        )
-
-    def _find_missed_nodes(self) -> list[NodeId]:
-        missed = []
-        for nodeid, payloads in self._sightings.dormant.items():
-            is_accepted = f"{DORMANT}:{nodeid}" in self._definition.acknowledged
-            if not is_accepted and may_be_new(payloads, self._definition, self._standing.record):
-                missed.append(nodeid)
-        return missed
-
-    def why_second_copy(self, nodeid: NodeId) -> str:
-        """Return which other node's proposed payload rules out a start on this one, or ""."""
-        for other in self._sightings.sole_candidates:
-            if other != nodeid:
-                return f"a container or guest that may be the service's runs on node {other}: stop it, or name it"
-        if not self.missed_nodes or (self._standing.runs and nodeid == self._standing.host):
-            return ""
-        other = self.missed_nodes[0]
-        return (
-            f"node {other} is absent, and its next boot may start {', '.join(self._sightings.dormant[other])}: "
-            f"bring it back, or accept a second copy with `totemctl service acknowledge {self._name} {DORMANT}:{other}`"
+            f"a container or guest without a name may start by itself on node {record.pinned_to}: "
+            f"name it with --payload, or accept a second copy with `{command}`"
         )
 
     # Nodes that would probably fail to resume a guest

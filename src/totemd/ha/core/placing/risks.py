@@ -19,7 +19,7 @@ from totemd.ha.core.model.definitions import Definition, Fencing
 from totemd.ha.core.model.payload_names import PayloadKind
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
-from totemd.ha.core.model.warning_kinds import UNFENCED, UNGUARDED
+from totemd.ha.core.model.warning_kinds import UNFENCED
 from totemd.record import record
 
 
@@ -48,7 +48,8 @@ def why_time_is_no_proof(unit: ManagedUnit) -> str:
     """Return how a unit may outlast its service's deadline, as a clause; "" if it cannot."""
     payload = payload_of(unit.name)
     if unit.may_return:
-        return f"{unit.name} starts a container or guest that is not named, and that the next boot may start again"
+        evidence = f" (it {unit.engine_use})" if unit.engine_use else ""
+        return f"{unit.name} may start a container or guest that has no guard, and that returns at a boot{evidence}"
     if unit.disk or payload is Payload.DEVICE:
         return f"{unit.name} has a disk that two hosts can write"
     # podman's images are the host's own, but the other two open whatever image their definition names.
@@ -148,8 +149,10 @@ def why_unfenced(service: str, definition: Definition, units: Collection[Managed
 
 
 def accepts_second_copy(definition: Definition, unit: str) -> bool:
-    return any(f"{kind}:{unit}" in definition.acknowledged for kind in (UNGUARDED, "escapes", UNFENCED))
+    """Return whether a unit that uses an engine without a name may leave its node."""
+    return is_accepted(ManagedUnit(unit, may_return=True), definition, Machine(has_fence_device=True))
 
 
 def returning_units(definition: Definition, units: Collection[ManagedUnit]) -> tuple[str, ...]:
+    """Return the units that keep the service on its node (OWN-42)."""
     return tuple(unit.name for unit in units if unit.may_return and not accepts_second_copy(definition, unit.name))

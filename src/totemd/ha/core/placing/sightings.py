@@ -36,15 +36,7 @@ class Sightings:
         """Those of them that only object to an unchecked definition, and so have not looked for its units (OWN-44)."""
         self.unobserved: list[NodeId] = []
         """The nodes that cannot rule out such parts. Meanwhile no node takes the service (OWN-33)."""
-        self.sole_candidates: list[NodeId] = []
-        """The pinned node, while a proposed payload runs there. No other node takes the service (OWN-42)."""
-        self.dormant: dict[NodeId, tuple[str, ...]] = {}
-        """By absent node, the unguarded payloads that its next boot would start, as it has last reported."""
 
-        for nodeid in sorted(snapshot.reports.keys() - self.reports.keys()):
-            last = snapshot.fitness[nodeid].get(name)
-            if last is not None and last.dormant:
-                self.dormant[nodeid] = last.dormant
         for nodeid in sorted(self.reports):
             fitness = snapshot.fitness[nodeid].get(name)
             if fitness is not None and fitness.revision == definition.revision:
@@ -63,8 +55,6 @@ class Sightings:
                 self.strays.append(nodeid)
         elif fitness is None:
             return
-        elif fitness.is_sole_candidate:
-            self.sole_candidates.append(nodeid)
         elif fitness.unobserved:
             # An acknowledgement counts at once, before the node has rewritten its report.
             if f"{UNOBSERVED}:{nodeid}" not in definition.acknowledged:

@@ -154,7 +154,6 @@ class Observer:
     def _warnings(self) -> Iterator[Condition]:
         units = self._parts.units
         yield from review.caveats(units.scope)
-        yield from units.supervision_warnings()
         yield from self._parts.addresses.warnings
 
     def _why_blind(self, error: str) -> str:

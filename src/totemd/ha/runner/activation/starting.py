@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.placing.risks import Machine, Proof, accepts_second_copy, required_proof
+from totemd.ha.core.placing.risks import Machine, Proof, required_proof
 from totemd.ha.host_files import update
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
@@ -130,14 +130,6 @@ class Starter:
         while self._awaits_record():
             await self._service.enter(State.STARTING, "the other nodes have yet to learn that it needs fencing")
             await self._parts.units.wait(RECHECK_S)
-        # OWN-42: after a power cut, this host might start a container that has no guard yet.
-        while self._awaits_pin():
-            await self._service.enter(State.STARTING, "it is being pinned to this node until its payload is confirmed")
-            await self._parts.units.wait(RECHECK_S)
-
-    def _awaits_pin(self) -> bool:
-        units = self._parts.units.supervised.unrecorded_pins()
-        return not all(accepts_second_copy(self._service.definition, unit) for unit in units)
 
     def _awaits_record(self) -> bool:
         """Return whether the record must change first, because `_prepare` has found an edited unit (OWN-14)."""

@@ -180,7 +180,7 @@ class Stopper:
         self._clean_up()
 
     def _clean_up(self) -> bool:
-        if self._group.supervised.kill_soon():
+        if self._group.supervised.tracker.kill_soon():
             return True
         if not self._group.payloads.units:
             return False

@@ -11,10 +11,7 @@ from typing import Final
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.sources.source import HostSource, Watched
-from totemd.ha.runner.supervisors import guards
-from totemd.ha.runner.supervisors.claims import Supervisor
-from totemd.ha.runner.supervisors.listing import list_covered
-from totemd.ha.runner.supervisors.proposals import may_hand_over
+from totemd.ha.runner.supervisors import engines, guards
 from totemd.host.paths import find_paths
 from totemd.host.processes import cgroup_processes
 
@@ -25,7 +22,7 @@ class DockerSlices(HostSource):
     topic = "slices"
 
     def concerns(self, service: Watched) -> bool:
-        hands_over = any(may_hand_over(member.unit) for member in service.scope.members.values())
+        hands_over = any(member.unit.handover or member.unit.has_claims for member in service.scope.members.values())
         return service.is_active and (hands_over or bool(service.definition.payloads))
 
     async def examine(self, services: Sequence[Watched]) -> Mapping[str, list[Condition]]:
@@ -34,13 +31,11 @@ class DockerSlices(HostSource):
 
 
 def _order_own_scopes() -> None:
-    claims = {
-        one for of_unit in guards.read_claims().values() for one in of_unit if one.supervisor is Supervisor.DOCKER
-    }
-    if not claims:
+    claims = {name for names in guards.read_claims().values() for name in names}
+    if guards.Supervisor.DOCKER not in guards.supervisors_of(claims):
         return
     scopes = _endangered_scopes()
-    pids = {guest.pid for guest in list_covered(claims)} if scopes else set()
+    pids = {guest.pid for guest in engines.find(claims).guests} if scopes else set()
     own = [scope.name for scope in scopes if not pids.isdisjoint(cgroup_processes(str(scope)))]
     guards.order_docker_scopes(own, existing={scope.name for scope in scopes})
 

@@ -7,7 +7,7 @@ import json
 import os
 import re
 import signal
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
@@ -16,23 +16,19 @@ from typing import Final, NamedTuple
 
 from totemd.errors import OperatorError
 from totemd.ha import programs
+from totemd.ha.core.model.payload_names import PayloadKind, PayloadName, parse_valid
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.supervisors import guards, podman
-from totemd.ha.runner.supervisors.claims import Claim, Supervisor
-from totemd.ha.runner.supervisors.commands import stamp
-from totemd.ha.runner.supervisors.podman_store import Store, Trace, kill_remains
-from totemd.ha.runner.supervisors.state_files import names_in, text_of
-from totemd.host.processes import monotonic_s
+from totemd.ha.runner.supervisors.guards import Supervisor
+from totemd.ha.runner.supervisors.podman_store import Trace, kill_remains
+from totemd.ha.runner.supervisors.state_files import names_in, stamp, text_of
 
 ANSWER_S: Final = 20.0
 KILL_S: Final = 3.0
 """How long a supervisor gets to kill, before the process gets the signal directly."""
-QUESTION_S: Final = 5.0
-"""A supervisor that takes longer for a listing counts as silent."""
 DOCKER_PID: Final = Path("/run/docker.pid")
 LIBVIRT_RUN: Final = Path("/run/libvirt/qemu")
 LIBVIRT_SAVES: Final = Path("/var/lib/libvirt/qemu/save")
-LIBVIRT_AUTOSTART: Final = Path("/etc/libvirt/qemu/autostart")
 _CLIENTS: Final = {
     Supervisor.DOCKER: ("docker", "--host=unix:///run/docker.sock"),
     Supervisor.PODMAN: ("podman",),
@@ -45,20 +41,13 @@ class Guest(NamedTuple):
 
     supervisor: Supervisor
     name: str
-    description: str
-    """What claims are matched against."""
+    names: tuple[PayloadName, ...]
+    """The values of --payload that are known to select it, the one to suggest first."""
     is_active: bool
     pid: int = 0
     """The main process, or 0 if there is none."""
     may_resume: bool = False
     """Whether a dockerd that has passed its guard, and is still starting, may run it."""
-    started_s: float = 0.0
-    """When the main process began, on the clock of systemd's monotonic timestamps; 0 if there is none."""
-    project: str = ""
-    service: str = ""
-    """With `project`, from compose's labels."""
-    restarts: bool = False
-    """Whether it has a restart policy or autostart, or podman has yet to tell."""
     id: str = ""
     """A container's full id, or a running guest's UUID."""
     trace: Trace = Trace()
@@ -67,6 +56,9 @@ class Guest(NamedTuple):
     def has_process(self) -> bool:
         """Whether the kernel shows anything of it."""
         return bool(self.pid) or self.trace != Trace()
+
+    def is_among(self, claims: Collection[PayloadName]) -> bool:
+        return any(name in claims for name in self.names)
 
     def __str__(self) -> str:
         kind = "guest" if self.supervisor is Supervisor.LIBVIRT else "container"
@@ -79,38 +71,35 @@ class Found(NamedTuple):
     guests: list[Guest]
     silent: set[Supervisor]
     """The supervisors that owe an answer. Names and processes are known without one."""
-    unidentified: set[Claim]
+    is_incomplete: bool
     """See `podman.Containers`."""
 
 
-def find(claims: Collection[Claim]) -> Found:
+def find(claims: Collection[PayloadName]) -> Found:
     """Return what these claims cover, running or not. Raises OSError and OperatorError."""
-    found = Found([], set(), set())
-    for supervisor in sorted({claim.supervisor for claim in claims}):
-        own = frozenset(claim for claim in claims if claim.supervisor is supervisor)
+    guests: list[Guest] = []
+    of_podman = podman.Containers([], is_silent=False, is_incomplete=False)
+    for supervisor in guards.supervisors_of(claims):
         with _known_format(supervisor):
             if supervisor is Supervisor.DOCKER:
-                found.guests.extend(_of_docker(own))
+                guests += _of_docker(claims)
             elif supervisor is Supervisor.LIBVIRT:
-                found.guests.extend(guest for guest in _of_libvirt() if _is_covered(own, guest.description))
+                guests += (guest for guest in _of_libvirt() if guest.is_among(claims))
             else:
-                containers = podman.find(own)
-                found.guests.extend(map(_from_podman, containers.found))
-                found.unidentified.update(containers.unidentified)
-                if containers.is_silent:
-                    found.silent.add(supervisor)
-    return found
+                of_podman = podman.find(claims)
+                guests += map(_from_podman, of_podman.found)
+    return Found(guests, {Supervisor.PODMAN} if of_podman.is_silent else set(), of_podman.is_incomplete)
 
 
-def started_since(moment_s: float) -> list[Guest]:
-    """Return everything that runs with a `started_s` of at least `moment_s`. Raises OSError and OperatorError."""
+def running() -> list[Guest]:
+    """Return everybody's running containers and guests, without asking an engine. Raises OSError and OperatorError."""
     with _known_format(Supervisor.DOCKER):
         guests = list(_of_docker(None))
     with _known_format(Supervisor.LIBVIRT):
         guests += _of_libvirt()
     with _known_format(Supervisor.PODMAN):
-        guests += map(_from_podman, podman.running(lambda pid: _started_s(pid) >= moment_s))
-    return [guest for guest in guests if guest.pid and guest.started_s >= moment_s]
+        guests += map(_from_podman, podman.running())
+    return [guest for guest in guests if guest.pid]
 
 
 @contextmanager
@@ -119,26 +108,6 @@ def _known_format(supervisor: Supervisor) -> Iterator[None]:
         yield
     except (ValueError, LookupError, TypeError, AttributeError):
         raise OperatorError(f"the state of {supervisor} has an unknown format") from None
-
-
-def _is_covered(claims: Collection[Claim], description: str) -> bool:
-    return any(claim.covers(claim.supervisor, description) for claim in claims)
-
-
-def _started_s(pid: int) -> float:
-    ticks = cgroups.start_time(pid)
-    return monotonic_s(ticks) if ticks else 0.0
-
-
-def still_runs(guest: Guest) -> bool:
-    """Return whether the main process that a listing has found is alive. Asks only the kernel, and does not block."""
-    return bool(guest.started_s) and _started_s(guest.pid) == guest.started_s
-
-
-def _with_labels(guest: Guest, labels: Mapping[str, str]) -> Guest:
-    project = labels.get("com.docker.compose.project", "")
-    service = labels.get("com.docker.compose.service", "")
-    return guest._replace(project=project, service=service)
 
 
 def _output(*words: str) -> str:
@@ -172,16 +141,14 @@ class _DockerFiles:
         config = text_of(f"{directory}/config.v2.json")
         host_config = text_of(f"{directory}/hostconfig.json")
         self.config = json.loads(config)
-        self.description = config + host_config
+        labels = self.config.get("Config", {}).get("Labels") or {}
+        project = f"compose:{labels.get('com.docker.compose.project', '')}"
+        service = f"{project}/{labels.get('com.docker.compose.service', '')}"
+        self.name: str = self.config["Name"].removeprefix("/")
+        self.names = tuple(parse_valid([service, project, f"docker:{self.name}"]))
         self.restarts = True
         with suppress(ValueError, LookupError, TypeError):
             self.restarts = json.loads(host_config)["RestartPolicy"]["Name"] not in ("", "no")
-        self._verdicts: dict[frozenset[Claim], bool] = {}
-
-    def is_covered(self, claims: frozenset[Claim]) -> bool:
-        if claims not in self._verdicts:
-            self._verdicts[claims] = _is_covered(claims, self.description)
-        return self._verdicts[claims]
 
 
 _DOCKER_FILES: Final[dict[Path, dict[str, _DockerFiles]]] = {}
@@ -202,7 +169,7 @@ def _docker_files(root: Path) -> dict[str, _DockerFiles]:
     return current
 
 
-def _of_docker(claims: frozenset[Claim] | None) -> Iterator[Guest]:
+def _of_docker(claims: Collection[PayloadName] | None) -> Iterator[Guest]:
     """Yield the containers that the claims cover, or all."""
     daemon = _dockerd()
     roots = sorted(_docker_roots(daemon))
@@ -214,7 +181,7 @@ def _of_docker(claims: frozenset[Claim] | None) -> Iterator[Guest]:
     used_roots = [root for root in roots if f" {root}/volumes/metadata.db\n" in mappings] or roots
     for root in roots:
         for container, files in _docker_files(root).items():
-            if claims is None or files.is_covered(claims):
+            if claims is None or any(name in claims for name in files.names):
                 yield _from_docker(container, files, has_daemon=bool(daemon), is_in_use=root in used_roots)
 
 
@@ -225,73 +192,30 @@ def _from_docker(container: str, files: _DockerFiles, *, has_daemon: bool, is_in
     is_armed = files.config.get("HasBeenStartedBefore", False) and is_in_use
     # Until dockerd has noted a stop, it may start a new process. After a power cut, the file is out of date.
     may_restart = bool(has_daemon and is_armed and files.restarts and state["Running"])
-    guest = Guest(
-        Supervisor.DOCKER,
-        files.config["Name"].removeprefix("/"),
-        files.description,
-        is_active=has_process or may_restart,
-        pid=pid,
-        may_resume=is_armed,
-        started_s=_started_s(pid),
-        restarts=files.restarts,
-        id=container,
-    )
-    return _with_labels(guest, files.config.get("Config", {}).get("Labels") or {})
+    is_active = has_process or may_restart
+    return Guest(Supervisor.DOCKER, files.name, files.names, is_active, pid, may_resume=is_armed, id=container)
 
 
 def _from_podman(container: podman.Container) -> Guest:
-    # Without a restart policy, the monitor has only to clean up, which may take its time.
-    trace = container.trace if container.details.restarts else container.trace._replace(monitor=0)
-    guest = Guest(
-        Supervisor.PODMAN,
-        container.name,
-        container.description,
-        is_active=bool(container.pid or trace.cgroup or trace.monitor),
-        pid=container.pid,
-        started_s=_started_s(container.pid),
-        restarts=container.details.restarts,
-        id=container.id,
-        trace=trace,
-    )
-    return _with_labels(guest, container.details.labels)
+    trace = container.trace
+    is_active = bool(container.pid or trace.cgroup or trace.monitor)
+    name = container.name
+    return Guest(Supervisor.PODMAN, name, container.names, is_active, container.pid, id=container.id, trace=trace)
 
 
 def _of_libvirt() -> Iterator[Guest]:
     for file in (directory / name for directory in (LIBVIRT_RUN, LIBVIRT_SAVES) for name in names_in(directory)):
         name = file.stem
-        restarts = os.path.lexists(LIBVIRT_AUTOSTART / f"{name}.xml")
-        guest = Guest(Supervisor.LIBVIRT, name, f'"Name":"/{name}"', is_active=False, restarts=restarts)
+        guest = Guest(Supervisor.LIBVIRT, name, (PayloadName(PayloadKind.LIBVIRT, name),), is_active=False)
         if file.suffix == ".save":
             yield guest
         elif file.suffix == ".pid":
             pid = int(text_of(file) or 0)
             arguments = text_of(f"/proc/{pid}/cmdline")
-            if f"\0guest={name.replace(',', ',,')}," in arguments:
+            # QEMU doubles a comma in the name. A single one begins a further option, if there is any.
+            if re.search(rf"\0guest={re.escape(name.replace(',', ',,'))}(\0|,(?!,))", arguments):
                 uuid = re.search(r"\0-uuid\0([0-9a-f-]+)", arguments)
-                yield guest._replace(is_active=True, pid=pid, started_s=_started_s(pid), id=uuid[1] if uuid else "")
-
-
-def silent_supervisors() -> set[Supervisor]:
-    """Return the supervisors in use that do not list their guests in time. Raises OSError and OperatorError.
-
-    This asks about everybody's, so it only serves to explain a stop command that has failed.
-    """
-    questions = {}
-    if _dockerd():
-        questions[Supervisor.DOCKER] = ["ps"]
-    with _known_format(Supervisor.PODMAN):
-        if Store().names:
-            questions[Supervisor.PODMAN] = ["ps", "--all"]
-    if any(guest.is_active for guest in _of_libvirt()):
-        questions[Supervisor.LIBVIRT] = ["list"]
-    silent = set()
-    for supervisor, words in questions.items():
-        with suppress(OperatorError):
-            try:
-                programs.run([*_CLIENTS[supervisor], *words], QUESTION_S)
-            except programs.Late:
-                silent.add(supervisor)
-    return silent
+                yield guest._replace(is_active=True, pid=pid, id=uuid[1] if uuid else "")
 
 
 def request_stop(guest: Guest, timeout_s: float, cancel: Event) -> None:

@@ -2,12 +2,14 @@
 # Keeps docker, podman and libvirt from starting what belongs to a highly available service that this node does not own.
 # totemd-services installs this file. It must work before totemd runs, and after totemd was removed.
 #
-# claims/UNIT has a line for each claim: the supervisor, and the patterns that a description must all match.
+# claims/UNIT has a line for each name, as in --payload. Lines with a tab are for release 0.6.
+# It fails closed: after any error, the supervisor starts nothing that the script has not ruled out.
 set -eu
 export LC_ALL=C
 claims=$(dirname "$0")/claims
 units=/etc/systemd/system
 tab=$(printf '\t')
+tried=
 
 # Only an error is a failure, not the lack of a match.
 search() {
@@ -22,22 +24,27 @@ is_open() {
     done
 }
 
-# Prints the lines of the listing $2 that the supervisor $1 must not start.
+# Prints the names that must not start here. In a trial, those of one unit, whoever owns it.
 forbidden() {
+    if [ -n "$tried" ]; then
+        search -v "$tab" "$claims/$tried"
+        return
+    fi
     for file in "$claims"/*; do
         guard=$units/${file##*/}.d/zz-totemd-service.conf
         [ -e "$guard" ] || continue
-        ! is_open "$guard" || continue
-        while IFS=$tab read -r supervisor patterns; do
-            [ "$supervisor" = "$1" ] || continue
-            lines=$2
-            patterns=$patterns$tab
-            while [ -n "$patterns" ]; do
-                lines=$(printf '%s\n' "$lines" | search -E -e "${patterns%%"$tab"*}") || exit
-                patterns=${patterns#*"$tab"}
-            done
-            [ -z "$lines" ] || printf '%s\n' "$lines"
-        done <"$file" || exit
+        is_open "$guard" || search -v "$tab" "$file" || exit
+    done
+}
+
+# Calls "$1 NAME" for each forbidden container of the supervisor $2, and "$1 '' PROJECT SERVICE" for compose.
+for_each_container() {
+    names=$(forbidden) || exit
+    printf '%s\n' "$names" | while IFS=:/ read -r kind name service; do
+        case $kind in
+        "$2") "$1" "$name" </dev/null || exit ;;
+        compose) "$1" "" "$name" "$service" </dev/null || exit ;;
+        esac
     done
 }
 
@@ -55,41 +62,93 @@ docker_roots() {
     done
 }
 
-# dockerd applies restart policies only to containers that it has started before. The next start sets the mark again,
-# so the policy itself stays as it is.
-guard_docker() {
-    mark='"HasBeenStartedBefore":true'
+# dockerd cannot be asked before it starts, so this searches its JSON, in which the quotes of a value are escaped.
+select_docker() {
+    if [ -n "$1" ]; then
+        search -lF "\"Name\":\"/$1\"" ./*/config.v2.json
+        return
+    fi
+    files=$(search -lF "\"com.docker.compose.project\":\"$2\"" ./*/config.v2.json) || return
+    for file in $files; do
+        if [ -z "$3" ]; then
+            echo "$file"
+        else
+            search -lF "\"com.docker.compose.service\":\"$3\"" "$file" || return
+        fi
+    done
+}
+
+# Prints the directories of the forbidden containers.
+refused_by_docker() {
     docker_roots | while IFS= read -r root; do
         # The second form is for userns-remap.
         for directory in "$root"/containers "$root"/*.*/containers; do
             set -- "$directory"/*/config.v2.json
             [ -e "$1" ] || continue
-            listing=$(cd "$directory" && search -H "$mark" ./*/config.v2.json)
-            listing=$(forbidden docker "$listing")
-            for container in $(printf '%s\n' "$listing" | cut -d/ -f2 | sort -u); do
-                clear_mark "$directory/$container/config.v2.json"
+            cd "$directory" || exit
+            for key in '"Name":"/' 'asBeenStartedBefore":[tf]'; do
+                # dockerd skips a file that is empty or cut short.
+                for file in $(search -L "$key" ./*/config.v2.json); do
+                    if grep -aq '}[[:space:]]*$' "$file"; then
+                        echo "totemd: $directory/${file#./} has an unknown format" >&2
+                        exit 1
+                    fi
+                done
+            done
+            files=$(for_each_container select_docker docker) || exit
+            for file in $files; do
+                dirname "$directory/${file#./}"
             done
         done
     done
 }
 
-# Turns the key into one that dockerd ignores. One byte in place needs no free space, and a power cut cannot tear it.
-clear_mark() {
-    echo "totemd: not restarting ${1%/*}, because this node does not own its service"
-    match=$(grep -abo "$mark" "$1")
-    printf _ | dd of="$1" bs=1 seek=$((${match%%:*} + 1)) conv=notrunc,nocreat status=none
+# dockerd applies restart policies only to containers that it has started before. The next start sets the mark again,
+# so the policy itself stays as it is.
+guard_docker() {
+    names=$(forbidden)
+    case $names in *docker:* | *compose:*) ;; *) return 0 ;; esac
+    refused=$(refused_by_docker)
+    printf '%s\n' "$refused" | while IFS= read -r container; do
+        [ -z "$container" ] || clear_mark "$container/config.v2.json"
+    done
 }
 
-# Replaces the commands of podman-restart.service, whose filters differ between releases and sites.
-# The filter keeps podman from waiting for any container but those that the unit's own command would start.
+# Turns the key into one that dockerd ignores. One byte in place needs no free space, and a power cut cannot tear it.
+clear_mark() {
+    match=$(search -bo '"HasBeenStartedBefore":true' "$1") || exit
+    [ -n "$match" ] || return 0
+    echo "totemd: not restarting ${1%/*}, because this node does not own its service"
+    printf _ | dd of="$1" bs=1 seek=$((${match%%:*} + 1)) conv=notrunc,nocreat status=none || exit
+}
+
+# Prints the ids of the containers that match all these filters.
+podman_ids() {
+    podman ps --all --quiet --no-trunc ${policy:+--filter "$policy"} "$@"
+}
+
+select_podman() {
+    if [ -n "$1" ]; then
+        podman_ids --filter "name=^$(printf %s "$1" | sed 's/\./[.]/g')\$"
+    else
+        podman_ids --filter "label=com.docker.compose.project=$2" ${3:+--filter "label=com.docker.compose.service=$3"}
+    fi
+}
+
+# Prints the filters of podman-restart.service, which differ between releases and sites.
+podman_policies() {
+    unit=$(systemctl cat podman-restart.service) || exit
+    printf '%s\n' "$unit" | grep '^ExecStart=' | grep -oE '(restart-policy|should-start-on-boot)=[a-z-]+' | sort -u
+}
+
+# Replaces that unit's commands. The policy keeps podman from waiting for any container that they would not start.
 start_podman() {
-    unit=$(systemctl cat podman-restart.service)
+    policies=$(podman_policies)
     status=0
-    for filter in $(printf '%s\n' "$unit" | grep '^ExecStart=' | grep -oE '(restart-policy|should-start-on-boot)=[a-z-]+' | sort -u); do
-        listing=$(podman ps --all --filter "$filter" --format '{{.ID}} "Name":"/{{.Names}}" {{json .Labels}}')
-        refused=$(forbidden podman "$listing")
-        refused=$(printf '%s\n' "$refused" | cut -d' ' -f1)
-        for container in $(printf '%s\n' "$listing" | cut -d' ' -f1); do
+    for policy in $policies; do
+        candidates=$(podman_ids)
+        refused=$(for_each_container select_podman podman)
+        for container in $candidates; do
             case $refused in
             *"$container"*) echo "totemd: not restarting $container, because this node does not own its service" ;;
             *) podman start "$container" || status=$? ;;
@@ -103,7 +162,8 @@ start_podman() {
 guard_libvirt() {
     cat >/dev/null
     [ "$2" = prepare ] || return 0
-    refused=$(forbidden libvirt "\"Name\":\"/$1\"")
+    names=$(forbidden)
+    refused=$(printf '%s\n' "$names" | search -xF -e "libvirt:$1")
     if [ -n "$refused" ]; then
         echo "$1 belongs to a highly available service that this node does not own; see: totemctl service status" >&2
         return 1
@@ -111,16 +171,25 @@ guard_libvirt() {
 }
 
 # A refused resume would fail libvirt-guests.service, which would then not shut down the other guests.
+# After an error, as on a full disk, those must still resume. The hook refuses ours in any case.
 prune_resumed() {
     list=/var/lib/libvirt/libvirt-guests
     [ -s "$list" ] || return 0
-    for definition in /etc/libvirt/qemu/*.xml; do
-        refused=$(forbidden libvirt "\"Name\":\"/$(basename "$definition" .xml)\"")
-        [ -n "$refused" ] || continue
-        uuid=$(sed -n 's#^  <uuid>\([0-9a-f-]*\)</uuid>$#\1#p' "$definition")
-        # On a full disk, the other guests must still resume. The hook refuses this one.
-        [ -z "$uuid" ] || sed -i "s/ $uuid//" "$list" || true
+    forbidden | sed -n 's/^libvirt://p' | while IFS= read -r name; do
+        for uuid in $(virsh --connect=qemu:///system domuuid --domain "$name" </dev/null); do
+            sed -i "s/ $uuid//" "$list" || true
+        done
     done
+}
+
+# Prints what the supervisor $1 would not start, and changes nothing.
+try() {
+    policy=
+    case $1 in
+    docker) refused_by_docker ;;
+    podman) for_each_container select_podman podman ;;
+    libvirt) forbidden ;;
+    esac
 }
 
 case $1 in
@@ -129,5 +198,6 @@ docker-roots) docker_roots ;;
 podman) start_podman ;;
 libvirt) guard_libvirt "$2" "$3" ;;
 libvirt-guests) prune_resumed ;;
+try) tried=$3 && try "$2" ;;
 *) exit 64 ;;
 esac

@@ -1,7 +1,8 @@
 """Installs guard.sh, its claims, and the files through which the supervisors run it. Everything here blocks."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from enum import StrEnum
 from functools import cache, lru_cache
 from pathlib import Path
 from stat import S_IMODE
@@ -9,11 +10,13 @@ from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.ha import host_files, programs
-from totemd.ha.runner.supervisors.claims import Claim, Supervisor
-from totemd.ha.runner.supervisors.commands import stamp
+from totemd.ha.core.model.payload_names import PayloadKind, PayloadName, parse_valid
+from totemd.ha.runner.supervisors import migrations
+from totemd.ha.runner.supervisors.state_files import stamp, text_of
 from totemd.host.paths import find_paths, path_exists
 
 RELOAD_S: Final = 60.0
+TRIAL_S: Final = 3.0
 
 _PRIVATE: Final = 0o700
 _HEADING: Final = (
@@ -28,6 +31,26 @@ _PODMAN_SCOPES: Final = "libpod-.scope"
 _LIBVIRT_SCOPES: Final = "machine-.scope"
 
 
+class Supervisor(StrEnum):
+    """The values are those of guard.sh."""
+
+    DOCKER = "docker"
+    PODMAN = "podman"
+    LIBVIRT = "libvirt"
+
+
+def supervisors_of(names: Iterable[PayloadName]) -> list[Supervisor]:
+    """Return the supervisors that could run one of these payloads."""
+    kinds = {name.kind for name in names}
+    if PayloadKind.COMPOSE in kinds:
+        kinds.remove(PayloadKind.COMPOSE)
+        kinds.add(PayloadKind.DOCKER)
+        # Its guard replaces the commands of a unit, which a host without podman does not need.
+        if programs.is_installed("podman"):
+            kinds.add(PayloadKind.PODMAN)
+    return sorted(map(Supervisor, kinds))
+
+
 @cache
 def script() -> str:
     return Path(__file__).with_name("guard.sh").read_text()
@@ -40,7 +63,12 @@ def service_of(unit: str) -> str:
     return ""
 
 
-def read_claims() -> Mapping[str, frozenset[Claim]]:
+def has_started(service: str) -> bool:
+    """Return whether a runner has started a service here, and has yet to verify its stop."""
+    return path_exists(host_files.ServiceFiles(service).environment)
+
+
+def read_claims() -> Mapping[str, frozenset[PayloadName]]:
     """Return the installed claims of all units."""
     with host_files.SUPERVISOR_LOCK:
         # The files are replaced by renaming, which changes their directory.
@@ -48,38 +76,57 @@ def read_claims() -> Mapping[str, frozenset[Claim]]:
 
 
 @lru_cache(1)
-def _claims_at(_stamp: object) -> Mapping[str, frozenset[Claim]]:
+def _claims_at(_stamp: object) -> Mapping[str, frozenset[PayloadName]]:
     claims = {}
     with suppress(FileNotFoundError):
         for file in host_files.CLAIMS.iterdir():
-            rows = [line.split("\t") for line in file.read_text(errors="replace").splitlines()]
-            known = [row for row in rows if row[0] in list(Supervisor) and row[1:]]
-            claims[file.name] = frozenset(Claim(Supervisor(name), tuple(patterns)) for name, *patterns in known)
+            if not file.name.startswith("."):
+                claims[file.name] = frozenset(parse_valid(map(migrations.name_in, file.read_text().splitlines())))
     return claims
 
 
-def install(claims: Mapping[str, Collection[Claim]]) -> None:
+def install(claims: Mapping[str, Collection[PayloadName]]) -> None:
     """Put these units' claims into effect, so that they outlast a power cut. Raises OSError."""
     with host_files.SUPERVISOR_LOCK:
         # A unit may have left its service in the meantime.
-        claims = {unit: of_unit for unit, of_unit in claims.items() if service_of(unit)}
-        supervisors = sorted({claim.supervisor for of_unit in claims.values() for claim in of_unit})
+        claims = {unit: names for unit, names in claims.items() if service_of(unit)}
+        supervisors = supervisors_of(name for names in claims.values() for name in names)
         if supervisors:
-            host_files.update(_script_path(), script(), durably=True)
-            host_files.CLAIMS.mkdir(mode=_PRIVATE, exist_ok=True)
-            # Even a chmod without effect would change the directory's stamp.
-            if S_IMODE(host_files.CLAIMS.stat().st_mode) != _PRIVATE:
-                host_files.CLAIMS.chmod(_PRIVATE)
-        for unit, of_unit in claims.items():
-            lines = sorted("\t".join([claim.supervisor, *claim.patterns]) + "\n" for claim in of_unit)
-            if lines:
-                host_files.update(host_files.CLAIMS / unit, "".join(lines), durably=True)
-            else:
-                (host_files.CLAIMS / unit).unlink(missing_ok=True)
+            _install_script()
+        # A claim that passes to another unit must not lapse in between.
+        for unit in sorted(claims, key=lambda unit: not claims[unit]):
+            _write_claims(unit, claims[unit])
         for supervisor in supervisors:
             _write(supervisor, _files(supervisor))
     for supervisor in supervisors:
         _load_changes(supervisor)
+
+
+def _install_script() -> None:
+    host_files.CLAIMS.mkdir(mode=_PRIVATE, parents=True, exist_ok=True)
+    # Even a chmod without effect would change the directory's stamp.
+    if S_IMODE(host_files.CLAIMS.stat().st_mode) != _PRIVATE:
+        host_files.CLAIMS.chmod(_PRIVATE)
+    if text_of(_script_path()) != script():
+        # The script serves all services, so it must first be able to read what an earlier release has claimed.
+        for unit, names in _claims_at(object()).items():
+            _write_claims(unit, names)
+        host_files.update(_script_path(), script(), durably=True)
+
+
+def _write_claims(unit: str, names: Collection[PayloadName]) -> None:
+    if not names:
+        (host_files.CLAIMS / unit).unlink(missing_ok=True)
+        return
+    lines = list(map(str, names))
+    # Release 0.6 reads this; it goes with the next release.
+    lines += (migrations.as_patterns(engine, name) for name in names for engine in supervisors_of([name]))
+    host_files.update(host_files.CLAIMS / unit, "".join(f"{line}\n" for line in sorted(lines)), durably=True)
+
+
+def selected(supervisor: Supervisor, unit: str) -> programs.Outcome:
+    """Have the installed guard list what it would keep from starting for a unit. Raises OSError and OperatorError."""
+    return programs.run(["/bin/sh", str(_script_path()), "try", supervisor, unit], TRIAL_S)
 
 
 def order_docker_scopes(scopes: Collection[str], existing: Collection[str]) -> None:

@@ -1,25 +1,38 @@
 """Finds the containers and guests on this host that a service's installed claims cover. Everything here blocks."""
 
-from collections.abc import Collection, Iterable, Mapping
+import os
+from collections.abc import Collection, Mapping
 
-from totemd.ha.host_files import ServiceFiles
+from totemd.errors import OperatorError, printable
+from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.runner.supervisors import engines, guards
-from totemd.ha.runner.supervisors.claims import Claim, Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
-from totemd.host.paths import path_exists
+from totemd.ha.runner.supervisors.guards import Supervisor, has_started
 
 
-def covered(claims: Iterable[Claim], guest: Guest) -> bool:
-    return any(claim.covers(guest.supervisor, guest.description) for claim in claims)
+def try_guards(claims: Mapping[str, Collection[PayloadName]]) -> str:
+    """Return why the guards would not select what the runner finds, or "". Raises OperatorError if that is unknown."""
+    for unit, names in claims.items():
+        for supervisor in guards.supervisors_of(names):
+            before = _ids(supervisor, names)
+            outcome = guards.selected(supervisor, unit)
+            if outcome.status:
+                return printable(f"has a guard for {supervisor} that fails: {outcome.errors.strip()[-200:]}")
+            if before != _ids(supervisor, names):
+                raise OperatorError("a container has come or gone during the trial")
+            selected = set(map(os.path.basename, outcome.output.splitlines()))
+            # libvirt's hook is given the name, and has nothing to select.
+            if supervisor is not Supervisor.LIBVIRT and selected != before:
+                counts = f"the guard finds {len(selected)} of its containers, and the runner {len(before)}"
+                return f"has a guard for {supervisor} that cannot be trusted, as with an unknown release: {counts}"
+    return ""
 
 
-def list_covered(claims: Collection[Claim]) -> list[Guest]:
-    return engines.find(claims).guests
-
-
-def has_started(service: str) -> bool:
-    """Return whether a runner has started a service here, and has yet to verify its stop."""
-    return path_exists(ServiceFiles(service).environment)
+def _ids(supervisor: Supervisor, names: Collection[PayloadName]) -> set[str]:
+    found = engines.find(names)
+    if found.silent:
+        raise OperatorError("there is no answer")
+    return {guest.id for guest in found.guests if guest.supervisor is supervisor}
 
 
 class Listing:
@@ -44,12 +57,10 @@ class Listing:
         all_own = {claim for claims in own.values() for claim in claims}
         found = engines.find(all_own)
         self.silent = found.silent
-        self.is_incomplete = bool(found.unidentified)
+        self.is_incomplete = found.is_incomplete
         for guest in found.guests:
-            unit = next((unit for unit in reversed(own) if covered(own[unit], guest)), "")
-            if not unit:
-                continue
-            claimants = {guards.service_of(holder) for holder, claims in installed.items() if covered(claims, guest)}
+            unit = next(unit for unit in reversed(own) if guest.is_among(own[unit]))
+            claimants = {guards.service_of(holder) for holder, claims in installed.items() if guest.is_among(claims)}
             rivals = claimants - {service, ""}
             if rivals:
                 self.shared.add(unit)

@@ -1,23 +1,22 @@
 """Describes podman's containers. Blocks, but never for long.
 
-The storage and the kernel tell names and processes. Only podman knows labels and restart policies, so it is asked
-about each container that may be ours, and again when its database has changed. Its answers are kept in /run, for the
-next runner.
+The storage and the kernel tell names and processes. Only podman knows labels, so it is asked which containers belong
+to a compose project whenever there is a new one. Its answers are kept in /run, for the next runner.
 """
 
 import json
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from functools import cache, lru_cache, partial
-from itertools import product
+from functools import cache, partial
 from pathlib import Path
 from threading import Event, Lock
 from typing import Final, NamedTuple
 
+from totemd.documents import InvalidDocument
 from totemd.errors import OperatorError
 from totemd.ha import host_files, programs
-from totemd.ha.runner.supervisors.claims import Claim, description_of
+from totemd.ha.core.model.payload_names import PayloadKind, PayloadName
 from totemd.ha.runner.supervisors.podman_store import Store, Trace
 from totemd.ha.runner.supervisors.state_files import text_of
 from totemd.host.shortage.tasks import start_thread
@@ -28,37 +27,21 @@ ANSWER_S: Final = 60.0
 RETRY_S: Final = 5.0
 """The least time between a question that has failed and its repetition."""
 
-_FIELDS: Final = (".ID", ".Config.Labels", ".HostConfig.RestartPolicy.Name")
-
-_Filters = tuple[str, ...]
-
-
-class Details(NamedTuple):
-    """What only podman can tell. The defaults stand for a container that it has yet to describe."""
-
-    labels: Mapping[str, str] = {}
-    restarts: bool = True
-    version: int = -1
-    """The `Store.version` from before the question. Labels never change, but the restart policy can."""
-
 
 class Container(NamedTuple):
     id: str
     name: str
+    names: tuple[PayloadName, ...]
+    """The values of --payload that are known to select it."""
     pid: int
-    details: Details
     trace: Trace
-
-    @property
-    def description(self) -> str:
-        return description_of(self.name, self.details.labels)
 
 
 class Containers(NamedTuple):
     found: list[Container]
     is_silent: bool
-    unidentified: set[Claim]
-    """The claims that may cover a running one that podman has not described."""
+    is_incomplete: bool
+    """Whether a claim may cover a running one that podman has not told about."""
 
 
 class _Question:
@@ -104,159 +87,96 @@ class _Memory:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._lock = Lock()
-        self._questions: dict[object, _Question] = {}
+        self._questions: dict[PayloadName, _Question] = {}
         self._saved = ""
-        self.searches: dict[_Filters, _Search] = {}
-        self.details: dict[str, Details] = {}
+        self.searches: dict[PayloadName, _Search] = {}
         self._traces: dict[str, Trace] = {}
-        with suppress(ValueError, TypeError, AttributeError):
-            details, traces = json.loads(text_of(path))
-            self.details = {container: Details(*fields) for container, fields in details.items()}
+        with suppress(ValueError, TypeError, AttributeError, InvalidDocument):
+            searches, traces = json.loads(text_of(path))
+            self.searches = {PayloadName.parse(name): _Search(*map(frozenset, ids)) for name, ids in searches.items()}
             self._traces = {container: Trace(*fields) for container, fields in traces.items()}
 
-    def ask(self, subject: object, ask: Callable[[], None]) -> _Question:
-        """Put a question, unless it is open already."""
+    def ask(self, project: PayloadName, listed: frozenset[str], running: frozenset[str]) -> _Question:
+        """Search for the containers of a compose project or service, unless that is under way."""
         with self._lock:
             self._questions = {key: question for key, question in self._questions.items() if not question.is_spent}
-            if subject not in self._questions:
-                self._questions[subject] = _Question(ask)
-            return self._questions[subject]
+            if project not in self._questions:
+                self._questions[project] = _Question(partial(self._search, project, listed, running))
+            return self._questions[project]
 
-    def describe(self, containers: Iterable[str], version: int) -> bool:
-        """Ask about those of the containers that are new or may have changed. Return whether podman has answered."""
-        outdated = self._outdated(containers, version)
-        if not outdated or self.ask(outdated, partial(self._inspect, outdated)).wait():
-            return True
-        with self._lock:
-            for container in self._outdated(outdated, version).intersection(self.details):
-                self.details[container] = self.details[container]._replace(restarts=True, version=-1)
-        return False
-
-    def _outdated(self, containers: Iterable[str], version: int) -> frozenset[str]:
-        return frozenset(key for key in containers if self.details.get(key, Details()).version != version)
-
-    def _inspect(self, containers: Collection[str]) -> None:
-        version = Store().version
-        template = ",".join(f"{{{{json {field}}}}}" for field in _FIELDS)
-        outcome = programs.run(["podman", "container", "inspect", f"--format=[{template}]", *containers], ANSWER_S)
-        for line in filter(None, outcome.output.split("\n")):
-            container, labels, policy = json.loads(line)
-            with self._lock:
-                self.details[container] = Details(dict(labels or {}), policy not in ("", "no"), version)
-        if self._outdated(containers, version).intersection(Store().names):
-            raise OperatorError(outcome.errors)
-
-    def search(self, filters: _Filters, listed: frozenset[str], running: frozenset[str]) -> None:
+    def _search(self, project: PayloadName, listed: frozenset[str], running: frozenset[str]) -> None:
+        labels = {"project": project.name, "service": project.service}
+        filters = (f"--filter=label=com.docker.compose.{key}={value}" for key, value in labels.items() if value)
         # podman applies these filters before it takes a container's lock.
         outcome = programs.run(["podman", "ps", "--all", "--quiet", "--no-trunc", *filters], ANSWER_S)
         if outcome.status:
             raise OperatorError(outcome.errors)
-        matches = frozenset(outcome.output.split())
-        if new := matches.difference(self.details):
-            self._inspect(new)
-        self.searches[filters] = _Search(listed, running, matches)
+        with self._lock:
+            self.searches = {**self.searches, project: _Search(listed, running, frozenset(outcome.output.split()))}
+
+    def names_of(self, store: Store, container: str) -> tuple[PayloadName, ...]:
+        projects = (project for project, search in self.searches.items() if container in search.matches)
+        return *projects, PayloadName(PayloadKind.PODMAN, store.names[container])
 
     def container(self, store: Store, container: str) -> Container:
         pid = store.pid(container)
         trace = store.trace(container, pid, self._traces.get(container, Trace()))
         with self._lock:
             self._traces[container] = trace
-        return Container(container, store.names[container], pid, self.details.get(container, Details()), trace)
+        return Container(container, store.names[container], self.names_of(store, container), pid, trace)
 
     def save(self) -> None:
         """Forget the containers that were removed, and keep the rest for the next runner."""
         with self._lock:
             existing = Store().names
-            self.details = {key: details for key, details in self.details.items() if key in existing}
             self._traces = {key: trace for key, trace in self._traces.items() if key in existing}
-            text = json.dumps([self.details, self._traces])
+            searches = {str(name): list(map(sorted, search)) for name, search in self.searches.items()}
+            text = json.dumps([searches, self._traces])
             if text == self._saved:
                 return
             # A full /run must not keep a stop from being verified.
             with suppress(OSError):
-                # A label may quote a password.
-                self._path.parent.mkdir(mode=0o700, exist_ok=True)
                 host_files.update(self._path, text)
                 self._saved = text
 
 
 @cache
 def _memory(run: Path) -> _Memory:
-    return _Memory(run / "podman" / "containers.json")
+    return _Memory(run / "podman" / "searches.json")
 
 
-def _searches_for(claim: Claim) -> list[_Filters]:
-    """Return the narrowest filters that together find all that a claim by labels covers; none for another claim."""
-    choices = []
-    for label, values in claim.labels.items():
-        choices.append([f"--filter=label={label}={value}" for value in values] or [f"--filter=label={label}"])
-    return list(product(*choices)) if choices else []
-
-
-@lru_cache(256)
-def _fitting_names(claim: Claim, names: tuple[str, ...]) -> frozenset[str]:
-    return frozenset(filter(claim.names, names))
-
-
-def _renew(memory: _Memory, store: Store, searches: Iterable[_Filters]) -> tuple[bool, set[_Filters]]:
+def _renew(memory: _Memory, store: Store, projects: Iterable[PayloadName]) -> tuple[bool, bool]:
     """Repeat the searches that a new container has outdated.
 
-    Return whether podman has answered, and the searches that may have missed a running container.
+    Return whether podman owes an answer, and whether a search may have missed a running container.
     """
     listed = frozenset(store.names)
     questions = []
-    for filters in searches:
-        last = memory.searches.get(filters, _Search())
+    for project in projects:
+        last = memory.searches.get(project, _Search())
         started = frozenset(filter(store.pid, listed - last.running - last.matches))
         if started or listed - last.listed:
-            search = partial(memory.search, filters, listed, (last.running & listed) | started)
-            questions.append((filters, started, memory.ask(filters, search)))
+            questions.append((project, started, memory.ask(project, listed, (last.running & listed) | started)))
     answers = [question.wait() for _, _, question in questions]
-    incomplete = set()
-    for filters, started, _ in questions:
+    is_incomplete = False
+    for project, started, _ in questions:
         # The answer may be to a question from before that start.
-        last = memory.searches.get(filters, _Search())
-        if started.difference(last.running, memory.details):
-            incomplete.add(filters)
-    return all(answers), incomplete
+        last = memory.searches.get(project, _Search())
+        is_incomplete |= bool(started - last.running - last.matches)
+    return not all(answers), is_incomplete
 
 
-def find(claims: Collection[Claim]) -> Containers:
+def find(claims: Collection[PayloadName]) -> Containers:
     """Return the containers that these claims cover."""
     memory = _memory(host_files.RUN)
     store = Store()
-    searches = {claim: _searches_for(claim) for claim in claims}
-    has_searched, incomplete = _renew(memory, store, {filters for each in searches.values() for filters in each})
-
-    candidates: set[str] = set()
-    to_describe: set[str] = set()
-    for claim in claims:
-        if searches[claim]:
-            candidates.update(key for key, details in memory.details.copy().items() if details.labels)
-            continue
-        names = _fitting_names(claim, tuple(store.names.values()))
-        named = {container for container, name in store.names.items() if name in names}
-        candidates |= named
-        to_describe.update(filter(store.pid, named))
-    candidates.intersection_update(store.names)
-
-    def is_covered(key: str) -> bool:
-        description = description_of(store.names[key], memory.details.get(key, Details()).labels)
-        return any(claim.covers(claim.supervisor, description) for claim in claims)
-
-    to_describe.update(filter(is_covered, candidates.intersection(memory.details.copy())))
-    has_described = memory.describe(to_describe, store.version)
-
-    found = [memory.container(store, key) for key in sorted(candidates) if is_covered(key)]
-    unidentified = {claim for claim in claims if incomplete.intersection(searches[claim])}
+    is_silent, is_incomplete = _renew(memory, store, (name for name in claims if name.kind is PayloadKind.COMPOSE))
+    covered = (key for key in sorted(store.names) if any(name in claims for name in memory.names_of(store, key)))
+    found = [memory.container(store, key) for key in covered]
     memory.save()
-    return Containers(found, not (has_searched and has_described), unidentified)
+    return Containers(found, is_silent, is_incomplete)
 
 
-def running(is_wanted: Callable[[int], bool]) -> list[Container]:
-    """Return the containers whose main process is wanted."""
-    memory = _memory(host_files.RUN)
+def running() -> list[Container]:
     store = Store()
-    wanted = [container for container in store.names if (pid := store.pid(container)) and is_wanted(pid)]
-    memory.describe(wanted, store.version)
-    return [memory.container(store, container) for container in wanted]
+    return [_memory(host_files.RUN).container(store, key) for key in filter(store.pid, store.names)]

@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.supervisors.commands import stamp
-from totemd.ha.runner.supervisors.state_files import names_in, text_of
+from totemd.ha.runner.supervisors.state_files import names_in, stamp, text_of
 from totemd.host.processes import process_name, process_stat
 
 SETTINGS: Final = Path("/etc/containers/storage.conf")
@@ -22,7 +21,6 @@ RUN_ROOT: Final = Path("/run/containers/storage")
 RUNC: Final = Path("/run/runc")
 CRUN: Final = Path("/run/crun")
 _INDEXES: Final = ("containers.json", "volatile-containers.json")
-_DATABASES: Final = ("db.sql", "libpod/db.sql", "bolt_state.db", "libpod/bolt_state.db")
 _MONITOR_WAIT_S: Final = 1.0
 _MONITOR_POLL_S: Final = 0.02
 
@@ -40,11 +38,9 @@ class Store:
     """The system-wide storage at one moment. Raises OSError, and ValueError or the like for an unknown format."""
 
     def __init__(self) -> None:
-        settings = tomllib.loads(text_of(SETTINGS) or text_of(DEFAULT_SETTINGS)).get("storage", {})
+        settings = _settings()
         run_root = settings.get("runroot") or RUN_ROOT
         graph_root = settings.get("graphroot") or GRAPH_ROOT
-        self.version = max(_modified_ns(f"{root}/{name}") for root in (graph_root, run_root) for name in _DATABASES)
-        """Changes with each write to podman's database, such as that of `podman update --restart`."""
         self._run_directories = _driver_directories(run_root)
         directories = _driver_directories(graph_root) + self._run_directories
         indexes = (f"{directory}/{name}" for directory in directories for name in _INDEXES)
@@ -78,10 +74,17 @@ class Store:
         return Trace(monitor, cgroup if cgroup and cgroups.may_have_processes(cgroup) else "")
 
 
-def _modified_ns(path: str) -> int:
-    with suppress(FileNotFoundError, PermissionError):
-        return os.stat(path).st_mtime_ns
-    return 0
+def _settings() -> dict[str, str]:
+    """Return the table [storage]. From podman 6 on, drop-ins override it in the order of their names."""
+    drop_ins: dict[str, Path] = {}
+    # Of two with the same name, the later one counts.
+    for file in (DEFAULT_SETTINGS, SETTINGS):
+        for directory in (file.with_name("storage.conf.d"), file.with_name("storage.rootful.conf.d")):
+            drop_ins |= {name: directory / name for name in names_in(directory) if name.endswith(".conf")}
+    settings: dict[str, str] = tomllib.loads(text_of(SETTINGS) or text_of(DEFAULT_SETTINGS)).get("storage", {})
+    for name in sorted(drop_ins):
+        settings |= tomllib.loads(text_of(drop_ins[name])).get("storage", {})
+    return settings
 
 
 def _driver_directories(root: str | Path) -> list[str]:

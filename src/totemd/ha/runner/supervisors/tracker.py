@@ -14,8 +14,8 @@ from totemd.ha.core.model.observation import Observation, combine, maybe_present
 from totemd.ha.runner.kill_log import log_kill, log_stop
 from totemd.ha.runner.patience import KILL_WAIT_S
 from totemd.ha.runner.supervisors import engines
-from totemd.ha.runner.supervisors.claims import Supervisor
 from totemd.ha.runner.supervisors.engines import Guest
+from totemd.ha.runner.supervisors.guards import Supervisor
 from totemd.ha.runner.supervisors.listing import Listing
 from totemd.ha.runner.units import Unit
 from totemd.host.shortage.threads import in_thread
@@ -32,12 +32,6 @@ _CLEAN_UP_S: Final = 2.0
 
 SILENT_ENGINE: Final = "silent-engine"
 """The kind of warning about a supervisor that owes an answer."""
-
-
-def _lost_stop(supervisor: Supervisor, unit: str) -> Condition:
-    evidence = f"the stop of {unit} has failed while {supervisor} did not answer, so what it started may still run"
-    remedy = f"name that with --payload; or stop it by hand, and run: systemctl reset-failed {unit}"
-    return Condition(SILENT_ENGINE, supervisor.value, evidence, Effect.LAST_RESORT, remedy, is_certain=False)
 
 
 def _silent(supervisor: Supervisor) -> Condition:
@@ -62,8 +56,6 @@ class Tracker:
         """The result of the last look."""
         self._awaited: set[Supervisor] = set()
         """The supervisors for which a stop is waiting."""
-        self._lost_stops: list[Condition] = []
-        """The warnings while a stop waits for an administrator."""
         self._must_kill = trio.Event()
         self._killed: set[str] = set()
         """The targets of the last kill, which is repeated for as long as they run."""
@@ -114,7 +106,7 @@ class Tracker:
 
     def holdups(self) -> list[Condition]:
         """Return the warnings about the supervisors for which a stop is waiting."""
-        return [*map(_silent, sorted(self._awaited)), *self._lost_stops]
+        return list(map(_silent, sorted(self._awaited)))
 
     def _stale_saves(self, listing: Listing) -> Iterator[str]:
         for guest, name in listing.guests.items():
@@ -160,28 +152,6 @@ class Tracker:
                     break
         finally:
             self._awaited = set()
-        return True
-
-    async def wait_for_administrator(
-        self, unit: str, is_in_doubt: Callable[[], Awaitable[bool]], may_go_on: Callable[[], Awaitable[bool]]
-    ) -> bool:
-        """Wait while a stop command that has failed on a silent supervisor leaves a doubt. Return whether it did.
-
-        The supervisor's return does not end the wait, because systemd will not run that command again.
-        """
-        if unit not in self._units or not await is_in_doubt():
-            return False
-        silent: set[Supervisor] = set()
-        with suppress(OSError, MemoryError, OperatorError), trio.move_on_after(READ_S):
-            silent = await in_thread(engines.silent_supervisors, abandon_on_cancel=True)
-        if not silent:
-            return False
-        self._lost_stops = [_lost_stop(supervisor, unit) for supervisor in sorted(silent)]
-        try:
-            while await may_go_on() and await is_in_doubt():
-                await trio.sleep(_ENGINE_POLL_S)
-        finally:
-            self._lost_stops = []
         return True
 
     async def _look_for_awaited(self, unit: str) -> set[Supervisor]:

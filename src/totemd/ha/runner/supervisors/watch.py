@@ -1,103 +1,149 @@
-"""Confirms and guards the containers and guests that one service's units hand to another supervisor (OWN-42)."""
+"""Guards the containers and guests that a service names, and notices a unit that uses an engine without one (OWN-42).
+
+A name is the only source of a claim, and only what a claim covers is ever stopped or kept from starting. A unit that
+uses an engine without a name costs its service the automatic takeover, and nothing else.
+"""
 
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
+from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.observation import CLEAR, Observation, combine, unable
+from totemd.ha.core.model.migrations import confirmed_names, suspected_names
+from totemd.ha.core.model.observation import CLEAR, PENDING, Observation, combine, unable
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.model.templates import Payload
+from totemd.ha.core.model.warning_kinds import NO_GUARD
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
-from totemd.ha.runner.supervisors import engines, guards
-from totemd.ha.runner.supervisors.boot import awaits_engine
-from totemd.ha.runner.supervisors.claims import claims_of
-from totemd.ha.runner.supervisors.confirmation import OTHER_DELAY_S, PROPOSED_DELAY_S, Start
-from totemd.ha.runner.supervisors.doubts import about_unconfirmed, doubts_about, unguarded, warning_cause
-from totemd.ha.runner.supervisors.listing import covered, has_started
-from totemd.ha.runner.supervisors.member import Member, Phase, units_for_named
-from totemd.ha.runner.supervisors.proposals import Proposal, may_hand_over, propose
-from totemd.ha.runner.supervisors.survey import (
-    Case,
-    UnitStop,
-    ask_compose,
-    has_any_engine_run,
-    survey,
-)
+from totemd.ha.runner.supervisors import engines, guards, uses
+from totemd.ha.runner.supervisors.listing import try_guards
 from totemd.ha.runner.supervisors.tracker import READ_S, Tracker
-from totemd.ha.runner.supervisors.unannounced import can_use_engine, has_engine, unguarded_at_boot
-from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner.supervisors.uses import Reading, Use
 from totemd.ha.runner.units import Unit, template_of
 from totemd.host.shortage.threads import in_thread
-from totemd.ownership.rules import UnitPayload
-from totemd.ownership.states import State
+from totemd.ownership.rules import OwnerRecord
 from totemd.record import replace
 
+T = TypeVar("T")
+
 POLL_S: Final = 5.0
-STARTING_POLL_S: Final = 1.0
-"""The pause between looks while the service is pinned for a start."""
+STARTING_POLL_S: Final = 0.05
+"""The pause between looks at the processes of a starting unit. A client that starts something runs for longer."""
+BACKOFF: Final = 0.25
+"""After a start, the pause is this share of the time since."""
+MISSING_S: Final = 60.0
+"""How long a command in the foreground may take to create the payload. Any other has done so when its unit is up."""
 
-_RESTARTERS: Final = ("docker.service", "podman-restart.service")
-NAMED: Final = "--payload names it"
+_MISSED: Final = Use("is up, but nothing that is named has appeared on this host")
+_SHARED: Final = "has a container or guest that another service names too: give each service its own"
 
 
-async def last_start(systemd: Systemd, name: str) -> Start | None:
-    """Return when a unit last started, if systemd still knows that. Raises OSError."""
-    found = await systemd.properties(name)
+def units_for_named(scope: Scope) -> list[Unit]:
+    """Return the members that stand for named payloads, which stop after the last of them."""
+    members = [unit for unit in scope.stop_order() if not unit.is_template]
+    services = [unit for unit in members if unit.kind == "service" and unit.name not in scope.storage]
+    likely = [unit for unit in services if unit.handover or uses.evident_use(unit)]
+    return likely or services or members[:1]
 
-    def moment_s(key: str) -> float:
-        return float(found.get(f"{key}TimestampMonotonic", 0)) / 1e6
 
-    began_s = moment_s("InactiveExit")
-    if not began_s:
-        return None
-    ends = [moment_s("ActiveEnter"), moment_s("InactiveEnter")]
-    ended_s = min((end_s for end_s in ends if end_s >= began_s), default=inf)
-    if found.get("Type") not in ("simple", "exec", "idle"):
-        return Start(began_s, ended_s)
-    exits = [moment_s("ExecMainExit"), moment_s("InactiveEnter")]
-    return Start(began_s, ended_s, min((end_s for end_s in exits if end_s >= began_s), default=inf))
+class Preview:
+    """What a proposed definition means for this host's containers and guests. Blocks; raises OSError, OperatorError."""
+
+    def __init__(self, scope: Scope, named: Collection[PayloadName]) -> None:
+        self.claims = {unit.name: frozenset(named) for unit in units_for_named(scope)} if named else {}
+        self.unnamed: dict[str, str] = {}
+        """See `ManagedUnit.engine_use`."""
+        for name, member in () if named else scope.members.items():
+            # The agent's own probe reports such a fault.
+            with suppress(OSError, OperatorError):
+                reading = uses.read(member.unit)
+                if reading.named:
+                    self.claims[name] = reading.named
+                elif reading.use:
+                    self.unnamed[name] = uses.advice(reading.use)
+        found = engines.find({one for names in self.claims.values() for one in names})
+        running = [guest for guest in found.guests if guest.is_active]
+        self.active = [name for name, names in self.claims.items() if any(guest.is_among(names) for guest in running)]
+        self.stopped = sorted(f"{guest.supervisor}:{guest.name}" for guest in running)
+        """The containers and guests that would be stopped if another node had the service."""
+
+    def describe(self, unit: ManagedUnit) -> ManagedUnit:
+        return _described(unit, is_named=unit.name in self.claims, engine_use=self.unnamed.get(unit.name, ""))
+
+
+def _described(unit: ManagedUnit, *, is_named: bool, engine_use: str) -> ManagedUnit:
+    return replace(unit, escapes=unit.escapes or is_named, may_return=bool(engine_use), engine_use=engine_use)
+
+
+class _Member:
+    """What the runner knows about one unit."""
+
+    def __init__(self, unit: Unit) -> None:
+        self.unit = unit
+        self.holder = unit.name
+        """The unit or template that has its guard and its claims."""
+        self.named: frozenset[PayloadName] = frozenset()
+        """The service's names, if this unit stands for them."""
+        self.reading: Reading | None = None
+        """None until an agent's parameters have been read."""
+        self.may_have_claims = False
+        """Whether it has had some, which may have to be removed."""
+        self.seen: Use | None = None
+        """What it has been seen to do on this host. A later edit does not undo what that has left in the engine."""
+        self.advice: dict[Use, str] = {}
+        """The last result of `uses.advice`."""
+        self.has_matched = False
+        """Whether something that is named has been seen on this host."""
+        self.up_since = inf
+        self.has_missed = False
+        """Whether the unit has been up for a while without that."""
+
+    @property
+    def claims(self) -> frozenset[PayloadName]:
+        return self.named | self.reading.named if self.reading else self.named
 
 
 class Supervised(ServiceSource):
     """The part of a service that docker, podman or libvirt runs. As a source, it keeps the guards up to date."""
 
     topic = "containers"
-    interval_s = POLL_S
     valid_s = 6 * READ_S
     # A look would be in the way of a start or stop, which makes its own.
     follows_changes = False
 
-    def __init__(self, systemd: Systemd, is_up: Callable[[str], bool], changed: Callable[[], object]) -> None:
-        self._systemd = systemd
+    def __init__(self, is_up: Callable[[str], bool], changed: Callable[[], object]) -> None:
         self._is_up = is_up
         self._changed = changed
         self._scope = Scope()
-        self._named: frozenset[PayloadName] = frozenset()
-        self._stored: Collection[UnitPayload] = ()
-        self._pinned_by: Collection[str] = ()
-        self._has_run = False
-        """Whether the service has run on any node."""
-        self._members: dict[str, Member] = {}
+        self._setting: frozenset[PayloadName] = frozenset()
+        self._confirmed: frozenset[PayloadName] = frozenset()
+        """What the owner record has from release 0.6. It stands in for the setting until that is written."""
+        self._recorded: Mapping[str, Use] = {}
+        """The units that the owner record ties to this node."""
+        self._members: dict[str, _Member] = {}
         """In the order of stopping."""
-        self._claimants: dict[str, Member] = {}
-        """Those that may have claims."""
+        self._claimants: dict[str, _Member] = {}
         self.tracker = Tracker(changed)
         self._failure = ""
         """Why the guards are not installed."""
+        self._fault = ""
+        """Why they have failed their trial."""
+        self._tried: object = None
+        """What they have last passed it with."""
         self._is_outdated = False
-        self._is_booting = True
-        """True until systemd has once shown that no engine is waiting to start."""
-        self._looking = trio.Lock()
+        self._starting_at = -inf
+        """When a unit was last known to be starting."""
         self._installer = trio.CapacityLimiter(1)
-        self._asker = trio.CapacityLimiter(1)
+        self._looker = trio.CapacityLimiter(1)
         self._reported: object = None
-        """What `observe`, `suspicion` and `describe` said at the last examination."""
+        """What `observe` and `describe` said at the last examination."""
 
     # Input
 
@@ -108,45 +154,50 @@ class Supervised(ServiceSource):
 
     def name(self, payloads: Iterable[PayloadName]) -> None:
         """Take the service's setting."""
-        named = frozenset(payloads)
-        if named != self._named:
-            self._named = named
+        setting = frozenset(payloads)
+        if setting != self._setting:
+            self._setting = setting
             self._arrange()
+            self.restart()
 
-    def recall(self, payloads: Collection[UnitPayload], pinned_by: Collection[str], *, has_run: bool = False) -> bool:
-        """Take what the owner record says. `pinned_by` is for this node. Return whether that is news."""
-        is_news = (payloads, pinned_by) != (self._stored, self._pinned_by)
-        self._pinned_by = pinned_by
-        self._has_run = has_run
-        if payloads != self._stored:
-            self._stored = payloads
-            self._arrange()
-        return is_news
+    def recall(self, record: OwnerRecord, *, is_here: bool) -> bool:
+        """Take the owner record, and whether its `pinned_to` is this node. Return whether that is news."""
+        confirmed = frozenset(confirmed_names(record))
+        use = Use("may have left a container or guest on this host", (*sorted(confirmed, key=str),))
+        if suspects := ", ".join(map(str, suspected_names(record))):
+            use = use._replace(evidence=f"may have started {suspects}")
+        recorded = dict.fromkeys(record.pinned_by if is_here else (), use)
+        if (confirmed, recorded) == (self._confirmed, self._recorded):
+            return False
+        self._confirmed = confirmed
+        self._recorded = recorded
+        self._arrange()
+        return True
 
     def _arrange(self) -> None:
         scope = self._scope
-        for_named = {unit.name for unit in units_for_named(scope)} if self._named else set()
+        names = self._setting or self._confirmed
+        for_named = {unit.name for unit in units_for_named(scope)} if names else set()
         members = {}
         for unit in scope.stop_order():
-            member = self._members.get(unit.name) or Member(unit)
+            member = self._members.get(unit.name) or _Member(unit)
             member.unit = unit
-            role = scope.members[unit.name].role
-            shares_guard = role < Role.NEEDED and template_of(unit.name) in scope.also_guarded
+            shares_guard = scope.members[unit.name].role < Role.NEEDED and template_of(unit.name) in scope.also_guarded
             member.holder = template_of(unit.name) if shares_guard else unit.name
-            # An edited, missing or unreadable unit no longer tells what it has started.
-            member.is_read |= may_hand_over(unit) or unit.has_claims
-            named = self._named if unit.name in for_named else frozenset()
+            if unit.payload is not Payload.FOREIGN:
+                member.reading = uses.read(unit)
+            named = names if unit.name in for_named else frozenset()
             if named != member.named:
-                member.disowned |= member.named
+                if member.has_matched and not names:
+                    member.seen = Use("has had a payload on this host", (*sorted(member.named, key=str),))
                 member.named = named
                 member.has_matched = False
-                member.up_since = inf
                 member.has_missed = False
-                member.phase = Phase.DUE
-            member.take_stored({one for one in self._stored if one.unit == unit.name})
-            is_program = unit.kind == "service" and role > Role.ON_DEMAND and not unit.payload
-            if is_program or member.may_have_claims:
-                members[unit.name] = member
+                member.up_since = inf
+            if not (self._setting or unit.payload):
+                member.seen = member.seen or self._recorded.get(unit.name)
+            member.may_have_claims |= bool(named) or unit.has_claims or unit.payload is Payload.FOREIGN
+            members[unit.name] = member
         self._members = members
         self._claimants = {name: member for name, member in members.items() if member.may_have_claims}
         units = {name: member.unit for name, member in self._claimants.items()}
@@ -157,54 +208,65 @@ class Supervised(ServiceSource):
     # Examining
 
     def concerns(self, service: Watched) -> bool:
-        return bool(self._claimants or (self._members and service.is_active) or self._opening())
+        return bool(self._claimants or any(map(self._use_of, self._members.values())) or self._is_watched(service))
+
+    def _is_watched(self, service: Watched) -> bool:
+        return service.is_active and bool(self._unexplained())
+
+    def _unexplained(self) -> list[str]:
+        """Return the units that might turn out to use an engine."""
+        if self._setting:
+            return []
+        programs = (one for one in self._members.values() if one.unit.kind == "service" and not one.unit.payload)
+        return [one.unit.name for one in programs if not (one.claims or self._use_of(one))]
+
+    def first_result(self) -> Observation:
+        return PENDING if self._setting else CLEAR
 
     def pause_s(self) -> float:
-        if self._opening():
-            return STARTING_POLL_S
-        return POLL_S if self._concerned() else inf
-
-    def _opening(self) -> list[str]:
-        return [name for name, member in self._members.items() if member.phase is Phase.OPENING]
-
-    def _concerned(self) -> dict[str, Member]:
-        members = self._members.items()
-        return {name: one for name, one in members if one.may_have_claims or one.phase is not Phase.SEEN}
+        if self._unexplained() and uses.has_engine():
+            return min(max(BACKOFF * (time.monotonic() - self._starting_at), STARTING_POLL_S), POLL_S)
+        return POLL_S if self._claimants or any(map(self._use_of, self._members.values())) else inf
 
     async def examine(self, service: Watched) -> list[Condition]:
-        with suppress(OSError, MemoryError):
-            if service.state is State.UNKNOWN:
-                await self._systemd.refresh(service.unit_states)
-        with suppress(OSError, MemoryError):
-            await self._renew(may_ask=True)
+        if self._is_watched(service) and uses.has_engine():
+            await self._look_at_processes(service)
         seen = None
         with suppress(OSError, MemoryError):
+            await self._renew()
+        with suppress(OSError, MemoryError):
             seen = await self.observe()
-        self._report(seen)
-        return [*self._review(), *self.tracker.holdups()]
-
-    def _report(self, seen: Observation | None) -> None:
-        report = seen, self.suspicion(), [self.describe(ManagedUnit(name)) for name in self._members]
+            await self._try_guards()
+        for member in self._members.values():
+            if use := self._use_of(member):
+                member.advice = {use: await self._in_thread(uses.advice, use)}
+        report = seen, [self.describe(ManagedUnit(name)) for name in self._members]
         if report != self._reported:
             self._reported = report
             self._changed()
+        return [*unable(self._failure, NO_GUARD).conditions, *self.tracker.holdups()]
 
-    async def _renew(self, *, may_ask: bool, rereads: bool = False) -> None:
-        """Read the units, look at the host, and install the claims. Raises OSError."""
-        if not has_any_engine_run():
-            for member in self._members.values():
-                if not member.may_have_claims and member.phase is Phase.DUE:
-                    member.phase = Phase.SEEN
-        members = self._concerned()
+    async def _in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+        return await in_thread(function, *arguments, limiter=self._looker, abandon_on_cancel=True)
+
+    async def _look_at_processes(self, service: Watched) -> None:
+        if any(state.active == "activating" for state in service.unit_states.values()):
+            self._starting_at = time.monotonic()
+        for name, use in (await self._in_thread(uses.observed_uses, self._unexplained())).items():
+            if name in self._members:
+                self._members[name].seen = use
+                # The owner record must say so before the payload runs.
+                self._changed()
+
+    async def _renew(self) -> None:
+        """Read the agents' parameters, and install the claims. Raises OSError."""
         arranged = self._members
         try:
-            if members:
-                await self._read(members, rereads=rereads)
-                if may_ask:
-                    await self._ask(members)
+            if self._claimants:
                 with trio.fail_after(READ_S):
-                    async with self._looking:
-                        await self._look(members)
+                    members = list(self._claimants.values())
+                    await in_thread(_install, members, limiter=self._installer, abandon_on_cancel=True)
+                self.tracker.may_have_guests = any(one.claims or one.reading is None for one in members)
             self._failure = ""
         except (OSError, trio.TooSlowError) as error:
             self.tracker.may_have_guests = True
@@ -214,278 +276,101 @@ class Supervised(ServiceSource):
         if self._failure:
             raise OSError(self._failure)
 
-    async def _read(self, members: Mapping[str, Member], *, rereads: bool) -> None:
-        def read(unit: Unit, earlier: Proposal) -> Proposal:
-            if not rereads and earlier.is_read and earlier.holds_for(unit):
-                return earlier
-            proposal = propose(unit)
-            proposal.keep_answers(earlier)
-            return proposal
-
-        with trio.fail_after(READ_S):
-            for member in members.values():
-                if self._named or not member.is_read:
-                    member.proposal = Proposal(member.unit)
-                    continue
-                member.proposal = await in_thread(
-                    read, member.unit, member.proposal, limiter=self._installer, abandon_on_cancel=True
-                )
-
-    async def _ask(self, members: Mapping[str, Member]) -> None:
-        proposals = [member.proposal for member in members.values() if member.proposal.questions]
-        if proposals:
-            with trio.move_on_after(READ_S):
-                await in_thread(ask_compose, proposals, limiter=self._asker, abandon_on_cancel=True)
-
-    async def _look(self, members: Mapping[str, Member]) -> None:
-        began_s = time.monotonic()
-        attempts = {name: member.attempt for name, member in members.items()}
-        await self._follow_boot(members.values())
-        cases = {name: await self._case(member) for name, member in members.items()}
-        findings = await in_thread(survey, cases, limiter=self._installer, abandon_on_cancel=True)
-        self.tracker.may_have_guests = any(finding.claims for finding in findings.values())
-        for name, member in members.items():
-            case = cases[name]
-            finding = findings[name]
-            member.take_finding(case, finding)
-            # compose may have read a file that has no stamp here.
-            if finding.suspected - case.suspected:
-                member.proposal.forget_answers()
-            if member.attempt is attempts[name] and case.is_new_start:
-                self._advance(member, case, began_s)
-            if self._has_lasting_cause(member):
-                member.may_lift_pin = False
-        if self._claimants.keys() != {name for name, member in self._members.items() if member.may_have_claims}:
-            self._arrange()
-
-    async def _follow_boot(self, members: Iterable[Member]) -> None:
-        """Ask before the look, so that it finds whatever the boot has started."""
-        if self._is_booting and any(member.proposal.names for member in members):
-            with suppress(OSError), trio.move_on_after(POLL_S):
-                self._is_booting = await awaits_engine(self._systemd)
-
-    async def _case(self, member: Member) -> Case:
-        name = member.unit.name
-        case = replace(member.case(is_up=self._is_up(name)), is_booting=self._is_booting)
-        if self._named or case.named or member.unit.is_template:
-            member.phase = Phase.SEEN
-            return replace(case, has_setting=bool(self._named))
-        is_open = bool(case.proposal.names - case.confirmed) or (member.unit.has_claims and not case.confirmed)
-        if member.phase is Phase.SEEN and not (is_open and case.is_up):
-            return case
-        # A silent systemd must not keep the claims from being installed.
-        with suppress(OSError), trio.move_on_after(POLL_S):
-            start = await last_start(self._systemd, name)
-            attempt = member.attempt
-            if attempt and not (start and start.began_s >= attempt.began_s):
-                start = attempt if attempt.ended_s < inf else None
-            if member.phase is Phase.SEEN:
-                return replace(case, start=start)
-            restarts = [await last_start(self._systemd, unit) for unit in _RESTARTERS] if start else []
-            return replace(case, start=start, is_new_start=True, engine_starts=tuple(filter(None, restarts)))
-        return case
-
-    def _advance(self, member: Member, case: Case, looked_s: float) -> None:
-        """End the looks at a start once nothing more can count as having started with it."""
-        assert member.finding
-        if member.attempt and member.attempt.ended_s == inf:
-            return
-        if member.phase is Phase.OPENING and not member.may_start_unguarded:
-            member.phase = Phase.DUE
-        awaits_proposed = member.phase is Phase.OPENING and not member.suspected
-        delay_s = PROPOSED_DELAY_S if awaits_proposed and not case.proposal.is_empty else OTHER_DELAY_S
-        is_over = case.start is None or looked_s > case.start.last_moment_s(delay_s)
-        if is_over and member.finding.is_certain:
-            member.phase = Phase.SEEN
-
-    # Starting
+    async def _try_guards(self) -> None:
+        """Try the guards whenever the claims, or the containers that they cover, have changed."""
+        listing = self.tracker.listing
+        claims = {member.holder: member.claims for member in self._claimants.values() if member.claims}
+        subject = claims, {guest.id for guest in listing.guests}
+        if not claims:
+            self._fault = ""
+        elif subject != self._tried and not (listing.silent or self._failure):
+            # A slow engine, or a container that comes or goes meanwhile, proves nothing.
+            with suppress(OperatorError):
+                self._fault = await self._in_thread(try_guards, claims)
+                self._tried = None if self._fault else subject
 
     async def guard(self) -> None:
-        """Read the units anew, and guard what is known to be theirs. This must precede each start. Raises OSError."""
-        if self._claimants:
-            # compose may read files that have no stamp here, such as those of `include:`.
-            for member in self._claimants.values():
-                if not self._is_up(member.unit.name):
-                    member.proposal.forget_answers()
-            # A network file system may show old stamps until the file is opened.
-            await self._renew(may_ask=True, rereads=True)
-        for name, member in list(self._members.items()):
-            member.leftovers = set()
-            if member.phase is not Phase.OPENING and not self._is_up(name):
-                member.is_untried = not self._named and member.gives_no_hint and await self._is_untried(member)
-
-    async def _is_untried(self, member: Member) -> bool:
-        """Decide about the next start of a unit that gives no hint. Raises OSError."""
-        if member.unit.name in self._pinned_by and not member.may_lift_pin:
-            await self._find_leftovers(member)
-            return True
-        if self._has_run or not has_engine():
-            return False
-        if member.unit.gains_root:
-            return True
-        with trio.move_on_after(POLL_S):
-            return await in_thread(can_use_engine, member.unit.account, limiter=self._asker, abandon_on_cancel=True)
-        # The look-up of its user hangs.
-        return True
-
-    async def _find_leftovers(self, member: Member) -> None:
-        """No runner has seen the end of the unit's last start, and a boot has restarted whatever that has left."""
-        with trio.move_on_after(READ_S) as wait:
-            member.leftovers = await in_thread(unguarded_at_boot, limiter=self._asker, abandon_on_cancel=True)
-        if wait.cancelled_caught:
-            raise OSError("cannot tell what an interrupted start has left: there is no answer")
+        """Guard what is named, and begin to watch the units closely. This must precede each start. Raises OSError."""
+        await self._renew()
+        self._starting_at = time.monotonic()
+        self.wake()
 
     def lacks_files(self, unit: str) -> bool:
-        """Return whether `guard` has missed a file that tells what a unit starts."""
-        return unit in self._members and bool(self._members[unit].proposal.missing)
-
-    def begin_start(self, units: Iterable[str]) -> None:
-        """Note that these units are about to start. Raises OSError if that would add a second copy."""
-        members = [self._members[name] for name in units if name in self._members]
-        for member in members:
-            if member.proposal.has_unnamed and member.finding and member.finding.unconfirmed:
-                raise OSError(about_unconfirmed(member.finding.unconfirmed[0]))
-        for member in members:
-            if member.leftovers:
-                member.suspect(member.leftovers)
-                self._arrange()
-            member.attempt = Start(time.monotonic(), inf)
-            member.phase = Phase.DUE
-            if member.may_start_unguarded and not self._named:
-                member.phase = Phase.OPENING
-                member.may_lift_pin |= member.unit.name not in self._pinned_by or member.gives_no_hint
-
-    def unrecorded_pins(self) -> list[str]:
-        """Return the units that must not start until the owner record pins the service."""
-        return [name for name in self._opening() if name not in self._pinned_by]
-
-    async def end_start(self, *, may_ask: bool = True) -> None:
-        """Confirm what the units have started since `begin_start`, also if they have failed."""
-        for member in self._members.values():
-            if member.attempt and member.attempt.ended_s == inf:
-                member.attempt = Start(member.attempt.began_s, time.monotonic())
-        self.wake()
-        # The examinations go on if this fails.
-        if self._opening() or any(member.may_confirm for member in self._claimants.values()):
-            with suppress(OSError):
-                await self._renew(may_ask=may_ask)
+        """Return whether `guard` has missed the file that names an agent's guest."""
+        return unit in self._members and self._members[unit].reading is None
 
     # Results
+
+    def _use_of(self, member: _Member) -> Use | None:
+        """Return why the unit may start something that has no guard."""
+        if member.has_missed:
+            return _MISSED
+        if self._setting:
+            return None
+        evident = member.reading.use if member.reading and not self._confirmed else None
+        return evident or member.seen
 
     def describe(self, unit: ManagedUnit) -> ManagedUnit:
         """Add what is known about a unit's payloads."""
         member = self._members.get(unit.name)
         if member is None:
             return unit
-        may_return = member.phase is Phase.OPENING or self._has_lasting_cause(member)
-        has_remains = bool(member.finding and member.finding.unconfirmed)
-        return replace(
-            unit,
-            escapes=unit.escapes or bool(member.named),
-            may_return=may_return,
-            lifts_pin=member.may_lift_pin and not (may_return or has_remains),
-            dormant=tuple(sorted(map(str, member.finding.dormant))) if member.finding else (),
-            payloads=tuple(sorted(member.payloads, key=lambda one: (one.name, one.is_confirmed))),
-        )
+        text = ""
+        if use := self._use_of(member):
+            text = member.advice.get(use, use.evidence)
+        elif unit.name in self.tracker.listing.shared:
+            text = _SHARED
+        elif member.claims:
+            text = self._fault
+        return _described(unit, is_named=bool(member.named), engine_use=text)
 
     @property
     def named_units(self) -> list[str]:
         return [name for name, member in self._members.items() if member.named]
 
-    def _has_lasting_cause(self, member: Member) -> bool:
-        is_here = self._is_up(member.unit.name) or member.attempt is not None
-        is_suspected = is_here and bool(member.suspected) and not self._named
-        return (
-            bool(member.proposal.why_returning) or is_suspected or member.is_lost(is_up=self._is_up(member.unit.name))
-        )
-
-    def _review(self) -> Iterator[Condition]:
-        for name, member in self._claimants.items():
-            is_up = self._is_up(name)
-            is_shared = name in self.tracker.listing.shared
-            cause = warning_cause(member, is_up=is_up, has_setting=bool(self._named), is_shared=is_shared)
-            if cause := self._failure or cause:
-                yield unguarded(name, cause)
-
     def sees_all_of(self, unit: str) -> bool:
         """Return whether `observe` can tell that a unit's payload has ended, even if its stop command has failed."""
         member = self._claimants.get(unit)
-        if member is None:
+        if member is None or not member.named:
             return False
-        if member.named:
-            return member.has_matched or not (member.has_missed or member.attempt)
-        proposal = member.proposal
-        if proposal.doubts or proposal.does_more or member.suspected or member.phase is Phase.OPENING:
-            return False
-        return bool(member.confirmed) and not (member.finding and member.finding.unconfirmed)
+        return member.has_matched or not (member.has_missed or self._starting_at > -inf)
 
     async def observe(self, kept: Collection[str] = ()) -> Observation:
         """Look for the guests of all units except those in `kept`. Raises OSError."""
         if not self._claimants:
             return CLEAR
         if self._is_outdated:
-            holder = next(iter(self._claimants.values())).holder
             with suppress(OSError):
-                # A stop must not wait for compose.
-                await self._renew(may_ask=not has_started(guards.service_of(holder)))
+                await self._renew()
         seen = await self.tracker.observe(kept)
         self._note_matches()
-        return combine(seen, unable(self._failure, "guard"))
+        return combine(seen, unable(self._failure, NO_GUARD))
 
     def _note_matches(self) -> None:
+        now_s = time.monotonic()
+        listing = self.tracker.listing
         for name, member in self._claimants.items():
-            claims = claims_of(member.named | member.proposal.named)
-            if any(covered(claims, guest) for guest in self.tracker.listing.guests):
-                member.has_matched = True
-            if not self._is_up(name) or not claims:
+            member.has_matched |= any(guest.is_among(member.claims) for guest in listing.guests)
+            if not self._is_up(name) or not member.claims or listing.silent:
                 member.up_since = inf
             elif member.up_since == inf:
-                member.up_since = time.monotonic()
-            member.has_missed = not member.has_matched and time.monotonic() > member.up_since + OTHER_DELAY_S
+                member.up_since = now_s
+            is_late = now_s >= member.up_since + (POLL_S if member.unit.is_wrapper else MISSING_S)
+            # What runs under another name may outlast the unit's stop.
+            member.has_missed = (member.has_missed or is_late) and not member.has_matched
 
-    def suspicion(self) -> Observation:
-        """Return the doubt that proposed or suspected guests, as last seen, cast on a stopped service.
 
-        `observe` leaves it out, because a failed stop could reset the host for somebody else's container.
-        """
-        doubts: list[Observation] = []
-        for member in self._claimants.values():
-            doubts += doubts_about(member, self._pinned_by, has_storage=bool(self._scope.storage))
-        return combine(*doubts)
-
-    # Ending
-
-    def begin_stop(self, unit: str) -> UnitStop | None:
-        """Return what the stop of a unit could confirm, for `end_stop`. Neither asks an engine or compose."""
-        member = self._members.get(unit)
-        if member is None or member.finding is None:
-            return None
-        running = tuple(filter(engines.still_runs, member.finding.unconfirmed))
-        proposal = member.proposal
-        return UnitStop(running, frozenset(proposal.names), may_lift_pin=not proposal.why_returning)
-
-    def end_stop(self, unit: str, stop: UnitStop) -> None:
-        """Note that a unit's stop command has finished. The look that verifies the stop confirms what it has ended."""
-        ended = tuple(guest for guest in stop.guests if not engines.still_runs(guest))
-        if ended and unit in self._members:
-            self._members[unit].stop = replace(stop, guests=ended)
-            self._arrange()
-
-    async def stop(self, unit: str, patience_s: float) -> None:
-        """Stop what a unit has left running, and kill it if that takes too long. Raises OSError."""
-        member = self._members.get(unit)
-        # The stop may have interrupted the start.
-        if member and member.phase is not Phase.SEEN:
-            with trio.move_on_after(POLL_S):
-                await self.end_start(may_ask=False)
-        await self.tracker.stop(unit, patience_s)
-        if not self.suspicion().is_absent:
-            self.wake()
-
-    def kill_soon(self) -> bool:
-        """See `Tracker.kill_soon`."""
-        return self.tracker.kill_soon()
-
-    async def kill_on_request(self) -> None:
-        """Carry out `kill_soon`, until cancelled."""
-        await self.tracker.kill_on_request()
+def _install(members: Iterable[_Member]) -> None:
+    """Blocks, and raises OSError."""
+    installed = guards.read_claims()
+    wanted: dict[str, set[PayloadName]] = {}
+    for member in members:
+        claims = wanted.setdefault(member.holder, set())
+        if member.unit.payload is Payload.FOREIGN:
+            with suppress(OSError, OperatorError):
+                member.reading = uses.read(member.unit)
+        claims |= member.claims
+        # An agent's parameters may be out of reach, or have changed since it has started its guest.
+        if member.reading is None or (member.reading.named and member.up_since < inf):
+            claims |= installed.get(member.holder, frozenset())
+    guards.install(wanted)

@@ -1,7 +1,6 @@
-"""OWN-42 with Debian's docker and compose: what is confirmed, what is left alone, and what an upgrade keeps."""
+"""OWN-42 with Debian's docker and compose: what is named, what is left alone, and what an upgrade keeps."""
 
 import json
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -22,6 +21,7 @@ BOTH = ("hake", "ling")
 PLACEMENT = "--allow hake,ling --prefer hake --watchdog 10"
 NUMBERS = {"store": 7101, "shop": 7102, "blog": 7103, "wrapped": 7104, "exporter": 7105, "proxy": 7106}
 BYSTANDERS = ("exporter", "proxy")
+SHOP_CLAIMS = "/var/lib/totemd-services/supervisors/claims/shop.service"
 NO_RUNNER = "/etc/systemd/system/totemd-services.service.d/broken.conf"
 
 
@@ -84,8 +84,7 @@ class Site(DebianServers):
 
     def wait_for_guards(self, services):
         def is_guarded(host, service):
-            claims = self.shell(host, f"cat /var/lib/totemd-services/supervisors/claims/{service}.service", check=False)
-            return "com.docker.compose.service" in claims or '"Name"' in claims
+            return self.node(host).path(f"/var/lib/totemd-services/supervisors/claims/{service}.service").exists()
 
         self.wait("all are guarded", lambda: all(is_guarded(host, one) for host in BOTH for one in services), 90)
         self.wait("none is pinned", lambda: "not automatic" not in self.status(), 60)
@@ -101,7 +100,7 @@ class Site(DebianServers):
         assert all(self.hosts_of(name) == list(BOTH) for name in BYSTANDERS)
 
 
-def test_only_what_starts_with_the_unit_is_stopped_and_guarded(request):
+def test_only_what_is_named_is_stopped_and_guarded(request):
     require(request.node)
     services = ["store", "shop", "blog"]
     with ExitStack() as stack:
@@ -110,13 +109,15 @@ def test_only_what_starts_with_the_unit_is_stopped_and_guarded(request):
             site.start_bystanders(host)
         bystanders = list(map(site.judge.now, BYSTANDERS))
         for service in services:
-            site.ctl(f"service add {service} --unit {service}.service {PLACEMENT}")
+            add = f"service add {service} --unit {service}.service {PLACEMENT}"
+            assert "nothing was changed" in site.ctl(add, check=False)
+            site.ctl(f"{add} --payload compose:{service}/web")
         site.wait_for_guards(services)
-        assert "unguarded" not in site.status()
+        assert "--payload" not in site.status()
 
         site.ctl(f"service add wrapped --unit wrapped.service {PLACEMENT}")
         site.wait("the warning has the setting", lambda: "--payload docker:wrapped" in site.status("wrapped"), 60)
-        assert "may return on node" in site.ctl("service move wrapped ling", check=False)
+        assert "name it with --payload" in site.ctl("service move wrapped ling", check=False)
         site.ctl("service set wrapped --payload docker:wrapped")
         services.append("wrapped")
         site.wait_for_guards(services)
@@ -135,14 +136,12 @@ def test_a_restore_on_a_host_that_has_kept_its_container_keeps_the_pin(request):
     with ExitStack() as stack:
         site = Site(stack, WORK_TREE)
         site.ctl(f"service add wrapped --unit wrapped.service {PLACEMENT}")
-        site.wait("it is suspected", lambda: "--payload docker:wrapped" in site.status("wrapped"), 60)
+        site.wait("it is noticed", lambda: "--payload docker:wrapped" in site.status("wrapped"), 60)
         site.shell("hake", "totemctl cluster backup /root/backup")
         for name in ("ling", "tope"):
             faults.power_off(site, site.node(name))
         site.shell("hake", "systemctl stop totemd-services.path totemd-services && systemctl stop totemd-files totemd")
         site.shell("hake", "find /etc/corosync /var/lib/totemd /var/lib/totemd-files -mindepth 1 -delete")
-        # As at a boot, it runs before the unit starts, so that nothing ties it to the unit.
-        site.shell("hake", "docker restart wrapped")
         site.shell("hake", "totemctl cluster restore /root/backup || [ $? = 3 ]")
 
         def record():
@@ -153,40 +152,7 @@ def test_a_restore_on_a_host_that_has_kept_its_container_keeps_the_pin(request):
         assert site.hosts_of("wrapped") == ["hake"]
 
 
-def test_a_bystander_in_a_crash_loop_leaves_a_plain_service_its_failover(request):
-    require(request.node)
-    with ExitStack() as stack:
-        site = Site(stack, WORK_TREE)
-        # The start lasts long enough for the bystander to restart during it, and to be running at its end.
-        wait = "ExecStartPre=sh -c 'test -e /run/slow || exit 0; touch /run/loop/end; sleep 3'"
-        for host in BOTH:
-            text = f"[Service]\n{wait}\nExecStart=/bin/sleep {NUMBERS['store']}\n"
-            site.node(host).write("/etc/systemd/system/plain.service", text)
-        loop = "test -e /loop/calm || exit 1; until rm /loop/end; do sleep 0.1; done; sleep 0.1"
-        run = f"docker run -d --restart always --name loop -v /run/loop:/loop localhost/app /bin/sh -c '{loop}'"
-        site.shell("hake", f"touch /run/slow && {run}")
-
-        def restarts():
-            return int(site.shell("hake", "docker inspect -f '{{.RestartCount}}' loop"))
-
-        site.wait("it is in a crash loop", lambda: restarts() >= 6, 60)
-        site.shell("hake", "touch /run/loop/calm")
-        # After a run of 10 s, docker restarts it without delay.
-        time.sleep(17)
-        before = restarts()
-        site.ctl(f"service add plain --unit plain.service {PLACEMENT}")
-        site.wait("it has restarted with the unit", lambda: restarts() > before, 60)
-        time.sleep(8)
-        assert "unguarded" not in site.status("plain")
-        with faults.powered_off(site, site.node("hake")):
-            site.wait(
-                "ling runs it",
-                lambda: "active" in site.shell("ling", "systemctl is-active plain", check=False).split(),
-                120,
-            )
-
-
-def test_an_upgrade_keeps_the_guard_of_a_running_project_and_frees_its_bystander(request):
+def test_an_upgrade_names_what_was_confirmed_and_asks_for_the_name_of_what_was_suspected(request):
     require(request.node)
     with ExitStack() as stack:
         released = require_release(stack, PREVIOUS_RELEASE)
@@ -196,16 +162,21 @@ def test_an_upgrade_keeps_the_guard_of_a_running_project_and_frees_its_bystander
         site.ctl(f"service add shop --unit shop.service {PLACEMENT}")
         site.wait_until_on("hake", ["shop"])
         site.wait_for_guards(["shop"])
-        before = site.judge.now("shop")
-        # Otherwise it would move, and its next start would confirm it again.
-        site.ctl("service maintenance on shop")
+        site.ctl(f"service add wrapped --unit wrapped.service {PLACEMENT}")
+        site.wait("it is suspected", lambda: "--payload docker:wrapped" in site.status("wrapped"), 60)
+        before = list(map(site.judge.now, ("shop", "wrapped")))
+        site.ctl("service maintenance on")
         for node in reversed(NAMES):
             site.upgrade(node, present)
             site.wait_for_member(node)
             site.wait_for_runner(node)
-        site.ctl("service maintenance off shop")
-        site.wait_for_guards(["shop"])
-        assert site.judge.now("shop") == before
-        assert "unguarded" not in site.status()
+            site.wait("it has a name", lambda: '"compose:shop/web"' in site.ctl("service export shop"), 60)
+            site.wait("health asks", lambda: "docker:wrapped" in site.ctl("health", check=False), 60)
+            assert all(site.node(host).path(SHOP_CLAIMS).exists() for host in BOTH)
+        site.ctl("service maintenance off")
+        site.wait("it is still unnamed", lambda: "docker:wrapped" in site.status("wrapped"), 60)
+        site.ctl("service set wrapped --payload docker:wrapped")
+        site.wait_for_guards(["shop", "wrapped"])
+        assert list(map(site.judge.now, ("shop", "wrapped"))) == before
         site.start_bystanders("ling")
-        site.fail_over_and_boot_without_runner(["shop"])
+        site.fail_over_and_boot_without_runner(["shop", "wrapped"])

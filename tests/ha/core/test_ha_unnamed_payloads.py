@@ -1,0 +1,95 @@
+"""OWN-42: a unit that uses an engine without a name, and what release 0.6 has stored about payloads."""
+
+import pytest
+from test_ha_decisions import running
+
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.migrations import with_confirmed_names
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ownership.rules import Contender, OwnerRecord, Terms, UnitPayload
+from totemd.record import replace
+
+UNITS = ("a.service", "b.service")
+STORED = (
+    UnitPayload(UNITS[1], "docker:web", is_confirmed=True),
+    UnitPayload(UNITS[0], "compose:shop/db", is_confirmed=True),
+    UnitPayload(UNITS[1], "compose:shop/db", is_confirmed=True),
+    UnitPayload(UNITS[0], "docker:bystander"),
+    UnitPayload(UNITS[0], "lxc:later", is_confirmed=True),
+)
+NAMES = ("compose:shop/db", "docker:web")
+
+
+def unnamed():
+    cluster, node = running()
+    node.units = tuple(ManagedUnit(name, may_return=True) for name in UNITS)
+    cluster.run()
+    assert (cluster.record.pinned_to, cluster.record.pinned_by) == (1, UNITS)
+    return cluster, node
+
+
+def test_the_service_leaves_its_node_only_once_it_has_a_name():
+    cluster, node = unnamed()
+    assert not cluster.record.terms.allows_takeover
+    cluster.change(allow=(2,))
+    assert cluster.run(100) == []
+    cluster.change(payloads=NAMES)
+    node.units = ManagedUnit(UNITS[0]), ManagedUnit(UNITS[1], may_return=True)
+    assert cluster.run(100) == [], "the name matches nothing"
+    node.units = tuple(map(ManagedUnit, UNITS))
+    assert cluster.run(10) == [2]
+    assert not cluster.record.pinned_by
+
+
+def test_the_evidence_outlasts_a_stop_and_needs_an_acknowledgement_for_each_unit():
+    cluster, node = unnamed()
+    cluster.change(started=False)
+    node.units = ()
+    cluster.run()
+    cluster.change(started=True, allow=(2,), acknowledged=(f"unfenced:{UNITS[0]}",))
+    assert cluster.run(100) == []
+    cluster.change(acknowledged=tuple(f"unfenced:{unit}" for unit in UNITS))
+    assert cluster.run(10) == [2]
+
+
+def stopped_with(**fields):
+    cluster, _ = running()
+    cluster.change(started=False)
+    cluster.run()
+    cluster.put(f"{OWNERS}/web", encode(replace(cluster.record, **fields)))
+    return cluster
+
+
+def test_confirmations_become_names_without_a_new_revision_and_then_leave_the_record():
+    cluster = stopped_with(payloads=STORED)
+    before = cluster.snapshot.definitions["web"]
+    cluster.run()
+    assert cluster.snapshot.definitions["web"] == replace(before, payloads=NAMES)
+    cluster.change(started=True, payloads=NAMES)
+    assert cluster.run(10) == [1]
+    assert not cluster.record.payloads
+
+
+def test_a_confirmation_that_another_service_names_invalidates_neither_and_stays_in_the_record():
+    cluster = stopped_with(payloads=STORED)
+    rival = Definition(Resources(("other.service",)), started=False, payloads=("compose:shop",))
+    cluster.put(f"{DEFINITIONS}/other", encode(rival))
+    cluster.change(started=True)
+    assert cluster.run(10) == [1]
+    assert not cluster.snapshot.invalid
+    assert cluster.record.payloads == STORED
+
+
+@pytest.mark.parametrize(
+    ("setting", "fields"),
+    [
+        (("docker:mine",), {"payloads": STORED}),
+        ((), {"payloads": STORED, "pinned_to": 2, "pinned_by": UNITS[:1]}),
+        ((), {"payloads": STORED[3:]}),
+    ],
+)
+def test_neither_a_setting_nor_a_pin_is_overwritten_and_a_suspect_is_never_named(setting, fields):
+    definition = Definition(Resources(UNITS), payloads=setting)
+    assert with_confirmed_names(definition, OwnerRecord(Contender(), Terms(), **fields)) is None
