@@ -78,6 +78,8 @@ class Model:
     def writable_disks(self):
         return [self.world.disk_name]
 
+    writable_images = writable_disks
+
     def drives(self):
         return (Drive("disk", (*self.overlays, str(self.world.top), *self.world.backing), is_disk=True),)
 

@@ -300,16 +300,3 @@ def test_health_announces_a_move_that_would_not_be_live(site, options, command, 
     assert words in warnings(SERVICE)["not-live:vm"]
     assert ("cold-move:vm" in warnings(replace(SERVICE, acknowledged=("not-live:vm",)))) == bool(command)
     assert bool(warnings(replace(SERVICE, allow=(1,)))) == ("saved" not in words)
-
-
-@pytest.mark.parametrize(
-    ("start", "machine"),
-    [
-        (b"QEVM\0\0\0\x03\x07\0\0\0\x0apc-q35-7.2\x01", "pc-q35-7.2"),
-        (b"QEVM\0\0\0\x03\x07\0\0\0\x0fpc,kernel=/evil", ""),
-        (b"QEVM\0\0\0\x03\x01\0\0\0\x02pc", ""),
-        (b"", ""),
-    ],
-)
-def test_a_state_file_can_give_only_the_name_of_a_machine_type(start, machine):
-    assert hardware.machine_in(start) == machine

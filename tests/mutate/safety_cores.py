@@ -26,6 +26,10 @@ class Core(NamedTuple):
     """Basic tests in real time that count too, because they run the core in their own process."""
 
 
+def _of_guests(modules: str) -> str:
+    return " ".join(f"ha/runner/guests/qemu/{name}.py" for name in modules.split())
+
+
 _RING_TESTS = "totem scenarios groups node sim"
 
 CORES = {
@@ -60,10 +64,17 @@ CORES = {
     ),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),
     "resource-agents": Core("ha/agents/ocf.py ha/agents/verdicts.py", "ha/test_ha_agent*.py"),
-    "handover": Core(
-        "ha/runner/guests/qemu/sending.py ha/runner/guests/qemu/resumption.py ha/runner/guests/qemu/runs.py",
-        "ha/test_ha_qemu.py",
-        "ha/test_ha_qemu_handover.py",
+    "handover": Core(_of_guests("sending resumption"), "ha/test_ha_qemu.py", "ha/test_ha_qemu_handover.py"),
+    "guest-records": Core(
+        _of_guests("accelerator blueprint hardware running runs state"),
+        "ha/test_ha_qemu_runs.py ha/test_ha_qemu.py",
+        "ha/test_ha_qemu_hardware.py ha/test_ha_qemu_accelerator.py ha/test_ha_qemu_handover.py",
+    ),
+    "guest-claims": Core(_of_guests("admission claims"), "ha/test_ha_qemu.py", "ha/test_ha_qemu_ledger.py"),
+    "conditions": Core(
+        "ha/runner/hazards/account_ids.py ha/runner/hazards/own_space.py",
+        "",
+        "ha/test_ha_account_ids.py ha/test_ha_own_space.py",
     ),
     "supervisors": Core(
         "ha/runner/supervisors",
@@ -71,7 +82,7 @@ CORES = {
         "ha/test_ha_engines.py",
     ),
     "copy": Core(
-        "ha/runner/guests/qemu/diskless.py ha/runner/guests/qemu/transfer.py",
+        _of_guests("diskless transfer"),
         "ha/test_ha_qemu.py",
         "ha/test_ha_qemu_transfer.py",
     ),

@@ -138,15 +138,11 @@ def names(blocks: Iterable[Mapping[str, Any]], nodes: Iterable[Mapping[str, Any]
     return tuple(Image(*entry) for entry in sorted(is_written.items()))
 
 
-def writable(blocks: Iterable[Mapping[str, Any]], nodes: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the names of the writable nodes, without the files that no drive uses, such as a backup's target."""
+def without_unused(images: Iterable[str], blocks: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Leave out the files that no drive has, given the reply to query-block."""
     used = _base_names(one for one in blocks if "inserted" in one)
-
-    def may_be_used(name: str) -> bool:
-        path = drives.given_name(name)
-        return drives.is_url(path) or os.path.basename(path) in used
-
-    return sorted({node["file"] for node in nodes if not node["ro"] and may_be_used(node["file"])})
+    paths = {name: drives.given_name(name) for name in images}
+    return [name for name, path in paths.items() if drives.is_url(path) or os.path.basename(path) in used]
 
 
 def _base_names(media: Iterable[Mapping[str, Any]]) -> set[str]:

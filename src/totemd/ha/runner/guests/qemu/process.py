@@ -170,9 +170,13 @@ class Qemu:
             # A QEMU that lacks that command has not deprecated this one.
             return KVM if self.ask("query-kvm")["enabled"] else TCG
 
+    def writable_images(self) -> list[str]:
+        """Return the paths or URLs of the images that QEMU can write."""
+        return sorted({node["file"] for node in self.ask("query-named-block-nodes") if not node["ro"]})
+
     def writable_disks(self) -> list[str]:
-        """Return the paths or URLs of the images that the guest can write."""
-        return open_files.writable(self.ask("query-block"), self.ask("query-named-block-nodes"))
+        """Return those of them that the guest can write. The target of a backup, for example, is not among them."""
+        return open_files.without_unused(self.writable_images(), self.ask("query-block"))
 
     def drives(self) -> tuple[Drive, ...]:
         """Return the drives that have a medium."""

@@ -101,7 +101,7 @@ def opened(qemu: Qemu) -> tuple[Use, ...]:
     """Return what a paused or running QEMU has, without keys. Raises OSError."""
     drives = qemu.drives()
     sharing = qemu.sharing_drives()
-    written = {_plain(name) for name in qemu.writable_disks()}
+    written = {_plain(name) for name in qemu.writable_images()}
     shared = {_plain(drive.images[0]) for drive in drives if drive.device in sharing}
     backing = {_plain(image) for drive in drives for image in drive.images[1:]}
     return (
