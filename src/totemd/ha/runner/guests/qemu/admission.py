@@ -20,7 +20,6 @@ from totemd.record import replace
 CLOSED_MAX: Final = 32
 """How many uses a claim keeps that are no longer open."""
 
-_NO_ROOM: Final = ("full", "too_big")
 _NOUNS: Final = {
     Manner.WRITES: "disk",
     Manner.SHARES: "disk",
@@ -139,7 +138,7 @@ def _enter(ledger: Ledger, claim: Claim, gains: Sequence[Use], *, always: bool =
         ledger.store(claim, always=always)
     except NotApplied as error:
         # A lack of room must not keep an established guest down.
-        if error.code not in _NO_ROOM or not ledger.are_familiar(gains):
+        if error.code not in runs.NO_ROOM or not ledger.are_familiar(gains):
             raise
 
 

@@ -21,7 +21,6 @@ from totemd.ha.runner.migrations import accelerator_in
 from totemd.record import replace
 
 SUFFIX: Final = "running"
-_NO_ROOM: Final = ("full", "too_big")
 
 
 def resolved(wanted: Settings) -> Settings:
@@ -110,7 +109,8 @@ def try_to_publish(files: Files, name: str, guest: Running) -> str:
         publish(files, name, guest.started.run, guest.settings)
     except (OperatorError, TotemdClientError) as error:
         # An outage of the store must not cost the memory. The attendant's last look has published them.
-        is_lasting = isinstance(error, OperatorError) or (isinstance(error, Refused) and error.code in _NO_ROOM)
+        is_full = isinstance(error, Refused) and error.code in runs.NO_ROOM
+        is_lasting = is_full or isinstance(error, OperatorError)
         if is_lasting and needs_record(name, guest):
             return f"its running definition cannot be stored: {error}"
     return ""

@@ -211,11 +211,9 @@ class Keeper:
             if not transfer.has_arrived(qemu, CONFIRM_S):
                 raise OperatorError("its QEMU has not got all memory")
         pids = tuple(receiver_unit.processes(self._name) - {os.getpid()})
-        arrival = Arrival(self._opening, self._assignment.settings, self._plan, pids, os.getpid(), order.paused_at)
-        # Memory that another receiver has passed on has had more phases than there are names for.
-        if self._opening.token:
-            switching_s = time.monotonic() - order.paused_at
-            arrival = replace(arrival, durations=replace(order.durations, switching_s=switching_s))
+        durations = replace(order.durations, switching_s=time.monotonic() - order.paused_at)
+        settings = self._assignment.settings
+        arrival = Arrival(self._opening, settings, self._plan, pids, os.getpid(), order.paused_at, durations)
         update(self._directory / "arrival", encode(arrival).decode())
         self._arrival = arrival
         # The sender relies on this receiver from now on, however long it takes to name it.

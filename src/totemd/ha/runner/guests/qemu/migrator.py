@@ -157,7 +157,7 @@ class Migrator(HostedGuest):
         custody.guard(qemu, held)
         handover.invite(Note(started.run), version)
         try:
-            paused_at = handover.copy(qemu, qemu.version(), guest.settings, token, follow)
+            paused_at = handover.copy(qemu, guest.settings, token, follow)
             qemu.silence_s = orders.CONFIRM_S
             header = encode(describe()).decode().rstrip()
             handover.confirm(paused_at)

@@ -30,6 +30,8 @@ T = TypeVar("T")
 
 IDENT: Final = "[0-9a-f]{32}"
 PATIENCE_S: Final = 30.0
+NO_ROOM: Final = ("full", "too_big")
+"""The codes with which the store refuses a write for its size."""
 _RETRY_S: Final = 0.2
 
 
@@ -78,7 +80,7 @@ def latest(files: Files, name: str, service: str, token: int) -> tuple[Note, Def
     path = definition.path_of("run", name)
 
     def attempt() -> tuple[Note, Definition]:
-        run = _read_run(files, path)
+        run = read_run(files, name)
         _check_owner(files, service, token)
         note, _ = read_note(files, name)
         return note if note.run == run else Note(run), read_service(files, service)
@@ -121,7 +123,10 @@ def revoke(files: Files, name: str, note: Note) -> bool:
 
 def read_run(files: Files, name: str) -> Run:
     """Return the latest run. Raises TotemdClientError."""
-    return _read_run(files, definition.path_of("run", name))
+    if (entry := get(files, definition.path_of("run", name))) is None:
+        return Run()
+    text = (entry.data or b"").decode(errors="replace").strip()
+    return Run(text if re.fullmatch(IDENT, text) else "", entry.version)
 
 
 def is_latest(files: Files, name: str, run: Run) -> bool:
@@ -171,7 +176,7 @@ def begin(files: Files, name: str, service: str, token: int, previous: Run) -> R
     path, ident = definition.path_of("run", name), secrets.token_hex(16)
 
     def attempt() -> Run:
-        found = _read_run(files, path)
+        found = read_run(files, name)
         # The owner is read second, so a newer owner's start either shows here or makes the write fail.
         _check_owner(files, service, token)
         # An earlier attempt may have succeeded without an answer.
@@ -216,13 +221,6 @@ def get(files: Files, path: str, *, consistent: bool = True) -> FileEntry | None
         if error.code != "not_found":
             raise
     return None
-
-
-def _read_run(files: Files, path: str) -> Run:
-    if (entry := get(files, path)) is None:
-        return Run()
-    text = (entry.data or b"").decode(errors="replace").strip()
-    return Run(text if re.fullmatch(IDENT, text) else "", entry.version)
 
 
 def is_owner(files: Files, service: str, token: int) -> bool:

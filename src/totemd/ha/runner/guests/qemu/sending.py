@@ -45,16 +45,10 @@ class Handover:
         invitation = replace(note, invited=self._order.ident)
         self._version = runs.swap_note(self._files, self._order.guest, invitation, version)
 
-    def copy(
-        self,
-        qemu: Qemu,
-        version: tuple[int, ...],
-        running: Settings,
-        token: int,
-        report: Callable[[transfer.Progress], None],
-    ) -> float:
-        """Copy all memory into a new receiver. Return when the guest stopped. It last ran in this `version` of QEMU."""
+    def copy(self, qemu: Qemu, running: Settings, token: int, report: Callable[[transfer.Progress], None]) -> float:
+        """Copy all memory into a new receiver. Return when the guest stopped."""
         assert self._version
+        version = qemu.version()
         service = runs.read_service(self._files, self._order.service)
         share = KeyShare()
         order = replace(

@@ -94,7 +94,7 @@ class Stopper(HostedGuest):
 
     def _save_holding(self, qemu: Qemu, started: Started, note: Note, holding: ExitStack) -> str:
         if not started.settings.state_directory:
-            return "its definition has no StateDirectory"
+            return mobility.NO_DIRECTORY
         saved, was_paused = self._state(started.settings, started.run), False
         try:
             saved.undo_interrupted(qemu)
