@@ -16,7 +16,7 @@ move or a shutdown. Its memory must never meet another disk, its disk must have 
 and health must announce each boot. Each event gets a new guest, so a round goes on after a violation.
 With --latent, hosts get one or two faults that may show only at the next failover. What status, health and a dry run
 predict is compared with what a client gets after a power cut, a drain or a move, and all must be normal a minute after
-the faults have ended. Definitions also change during slow starts and stops.
+the faults have ended. Definitions also change during slow starts and stops, and while a host is off.
 With --edits, a file of services is edited and applied, often with a mistake. After status 0, the hosts must have all
 its units and addresses ten seconds later. After status 1, nothing has changed, or the printed commands bring all back.
 """

@@ -6,7 +6,7 @@ from random import Random
 
 from totemd_lab import faults
 from totemd_lab.booted import others
-from totemd_lab.failover import graphs
+from totemd_lab.failover import absences, graphs
 from totemd_lab.judges.services import STATUS_LAG_S, Judge, Violation
 from totemd_lab.places import SLOWNESS
 
@@ -210,6 +210,21 @@ class Step:
         self.judge.settle()
         self.move()
 
+    def add_while_off(self) -> None:
+        self._absence().add_while_off()
+
+    def edit_while_off(self) -> None:
+        self._absence().edit_while_off()
+
+    def import_while_off(self) -> None:
+        self._absence().import_while_off()
+
+    def remove_while_off(self) -> None:
+        self._absence().remove_while_off()
+
+    def _absence(self) -> absences.Absence:
+        return absences.Absence(self.judge, self.service, self.standby)
+
     def expect_same_owner(self) -> None:
         """Wait until the service runs, and require that it has not moved."""
         status = self.judge.wait_running()[self.service.name]
@@ -243,6 +258,7 @@ _NEED_WORKERS = (
     *(Step.crash, Step.crash_without_init, Step.crash_without_store),
     *(Step.stop_and_start, Step.change_units, Step.cut_unfenced),
 )
+ABSENCES = (Step.add_while_off, Step.edit_while_off, Step.import_while_off, Step.remove_while_off)
 STEPS: dict[str, Callable[[Step], None]] = {
     method.__name__.replace("_", "-"): method
     for method in (
@@ -250,13 +266,14 @@ STEPS: dict[str, Callable[[Step], None]] = {
         *(Step.restart_network, Step.lose_carrier, Step.kill_runner, Step.kill_store, Step.kill_daemon),
         *(Step.hang_runner, Step.freeze_init, Step.upgrade_package, Step.start_on_standby, Step.disable),
         *_NEED_WORKERS,
+        *ABSENCES,
     )
 }
 
 
 def applies(event: str, service: graphs.Service) -> bool:
     """Return whether a service has the units that an event needs."""
-    if event == "disable":
+    if event == "disable" or event in absences.EVENTS:
         return bool(service.enabled)
     return bool(service.workers) or STEPS.get(event) not in _NEED_WORKERS
 

@@ -1,13 +1,15 @@
 """A round with latent faults: one cluster with three services, and the few episodes that a seed draws."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
 from random import Random
 
 from totemd_lab.booted import NAMES, Image
+from totemd_lab.failover import absences
 from totemd_lab.failover.graphs import Service
 from totemd_lab.failover.latent import changes, faults
 from totemd_lab.failover.latent.judge import PredictionJudge, Tally
@@ -16,7 +18,8 @@ from totemd_lab.failover.latent.steps import LATECOMER, STEPS, Episode
 from totemd_lab.failover.rounds import judged
 from totemd_lab.judges.services import Violation
 
-EVENTS = [*STEPS, *changes.EVENTS]
+_REDEFINITIONS = [*changes.EVENTS, *absences.EVENTS]
+EVENTS = [*STEPS, *_REDEFINITIONS]
 HELP = (
     "compare predictions with outcomes under all latent faults, or under these: KIND[@PLACE][+KIND[@PLACE]], "
     f"with the kinds {', '.join(faults.KINDS)}, and the places {', '.join(faults.PLACES)}"
@@ -43,7 +46,7 @@ class Round:
 def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> Round:
     """Draw a round. `chosen` faults and `events` replace what the seed would choose. Raises ValueError.
 
-    Three successive seeds share all kinds of fault, and six all changes of definitions.
+    Three successive seeds share all kinds of fault, and eight all changes of definitions.
     """
     random = Random(seed)
     # The first two share a host, so that one failure moves both.
@@ -55,7 +58,7 @@ def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> R
     steps = [event for event in events if event in STEPS]
     redefinitions = [event for event in events if event not in STEPS]
     if not (chosen or events):
-        redefinitions = _share(changes.EVENTS, seed, _CHANGES_IN_A_ROUND)
+        redefinitions = _share(_REDEFINITIONS, seed, _CHANGES_IN_A_ROUND)
     if not chosen and (steps or not events):
         chosen = _draw_kinds(seed, random)
     episodes = []
@@ -109,5 +112,23 @@ def _play_episode(judge: PredictionJudge, drawn: Round, index: int, fault_name: 
     if event in STEPS:
         judge.tally.faults.update(word.partition("@")[0] for word in fault_name.split("+"))
         Episode(judge, drawn.services[index % len(drawn.services)], random).play(fault_name, event)
+    elif event in absences.EVENTS:
+        _play_absence(judge, random.choice(drawn.services), random.choice(NAMES), event)
     else:
         changes.Redefinition(judge, random).play(event)
+
+
+def _play_absence(judge: PredictionJudge, service: Service, absent: str, event: str) -> None:
+    @contextmanager
+    def power_cut(host: str) -> Iterator[None]:
+        judge.site.cut_power(host)
+        yield
+        judge.site.switch_on(host)
+
+    print(f"[{time.monotonic():.1f}] {event}: {service.name}, without {absent}", flush=True)
+    for host in judge.site.nodes:
+        host.must("systemctl", "add-wants", "multi-user.target", *service.listed)
+        host.flush()
+    absences.EVENTS[event](absences.Absence(judge.safety, service, absent, power_cut))
+    judge.safety.settle()
+    judge.await_normal()

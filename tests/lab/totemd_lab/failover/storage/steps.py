@@ -13,7 +13,7 @@ from random import Random
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
-from totemd_lab.failover.steps import UNFENCED_S, Step
+from totemd_lab.failover.steps import ABSENCES, UNFENCED_S, Step
 from totemd_lab.failover.storage import ballast, users
 from totemd_lab.failover.storage.servers import DATA
 from totemd_lab.judges.disks import DiskJudge
@@ -301,6 +301,20 @@ class DiskStep(Step):
         self._boot_unguarded(self.node)
         self._rejoin(self.node)
 
+    def join_and_reset(self) -> None:
+        """A new host has the enabled units, and loses power as soon as its join has succeeded."""
+        node = self.standby
+        self._unguard(node, "totemctl cluster leave")
+        self.cluster.shell(node, "rm -f /etc/systemd/system/*.d/zz-totemd-hold.*; systemctl daemon-reload")
+        # Its runner is slow to start, as on a busy host.
+        delay = "/run/systemd/system/totemd-services.service.d/slow.conf"
+        self.cluster.node(node).write(delay, "[Service]\nExecStartPre=sleep 8\n")
+        self.cluster.shell(node, "systemctl daemon-reload")
+        self._join(node)
+        with self._booting([node]):
+            self.cluster.power_off(self.cluster.node(node))
+        self._take_back(node)
+
     def separate(self) -> None:
         self._unguard(self.standby, "systemctl stop totemd; totemctl cluster separate --yes")
         self.judge.command(self.owner, f"totemctl node remove {self.standby}")
@@ -351,10 +365,13 @@ class DiskStep(Step):
             raise Violation("two copies", f"{node} has mounted the disk at boot, as every host would")
 
     def _rejoin(self, node: str) -> None:
+        self._join(node)
+        self._take_back(node)
+
+    def _join(self, node: str) -> None:
         ticket = self.cluster.shell(others(node)[0], "totemctl cluster invite")
         self.cluster.shell(node, "systemctl stop totemd")
         self.cluster.shell(node, "totemctl cluster join --replace && systemctl enable totemd", ticket)
-        self._take_back(node)
 
     def _take_back(self, node: str) -> None:
         """Require that a host can run the service again."""
@@ -404,7 +421,8 @@ _PLANNED = (
     *(DiskStep.move, DiskStep.move_from_inside, DiskStep.restart, DiskStep.stop, DiskStep.two_operations),
     *(DiskStep.poweroff_during_move, DiskStep.poweroff_owner, DiskStep.poweroff_two, DiskStep.poweroff_all),
     *(DiskStep.cluster_shutdown, DiskStep.leave, DiskStep.separate, DiskStep.remove_package),
-    *(DiskStep.remove_service, DiskStep.remove_units, DiskStep.start_on_standby),
+    *(DiskStep.remove_service, DiskStep.remove_units, DiskStep.start_on_standby, DiskStep.join_and_reset),
+    *ABSENCES,
 )
 _FAULTS = (
     *(DiskStep.crash, DiskStep.stop_mount, DiskStep.unmount, DiskStep.io_errors, DiskStep.lose_disk),
