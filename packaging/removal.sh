@@ -238,17 +238,6 @@ service_of() {
     sed -n '1s/.*[ /]//p' "$unit_settings/$1.d/$guard_name"
 }
 
-# Print the command that keeps the guarded units from starting at boot, if any is enabled.
-disable_command() {
-    enabled=""
-    for unit in $(guarded_units); do
-        case $(systemctl is-enabled -- "$unit" 2>/dev/null) in
-        enabled | indirect) enabled="$enabled '$unit'" ;;
-        esac
-    done
-    [ -z "$enabled" ] || printf 'systemctl disable%s\n' "$enabled"
-}
-
 # explain_removal BUILD_COMMAND PURGE_COMMAND UNIT_DIRECTORY
 explain_removal() {
     guarded=$(guarded_units | paste -sd ' ')
@@ -267,29 +256,41 @@ explain_removal() {
     echo "To resume, install totemd again. A new Python needs a new build: $1"
     echo "To leave the cluster for good:"
     echo "  on another node: totemctl node remove NODE"
-    disable_command | sed 's/^/  here: /'
     echo "  here: $2"
 }
 
-# hold_service MOUNT: block the units of the mount's service, as totemd/ha/mounts/holds.py does.
+# Print the services that have a mount or an enabled unit.
+services_to_hold() {
+    for unit in $(guarded_units); do
+        case $unit:$(systemctl is-enabled -- "$unit" 2>/dev/null) in
+        *.mount:* | *:enabled | *:indirect | *:generated) service_of "$unit" ;;
+        esac
+    done | sort -u
+}
+
+# hold_service NAME: block the units of a service, as totemd/ha/mounts/holds.py does.
 hold_service() {
-    service=$(service_of "$1")
+    service=$1
     for unit in $(guarded_units); do
         # A template's drop-in would also block the instances that join a service later.
         case $unit in *@.*) continue ;; esac
         [ "$(service_of "$unit")" = "$service" ] || continue
         hold=$unit_settings/$unit.d/zz-totemd-hold.$service.conf
         cat >"$hold" <<END
-# totemd no longer manages this unit, and another host may be using the disk of $1.
+# totemd no longer manages this unit, and another host may be running it or using its disk.
 # To use it on this host, delete this file.
 [Unit]
 ConditionPathExists=!$hold
 END
         sync "$hold" "${hold%/*}"
     done
-    printf 'totemd: another host may be using the disk of %s, so the units of service %s stay blocked here.\n' "$1" "$service"
+    printf 'totemd: another host may be running service %s, so its units stay blocked here.\n' "$service"
     echo "To allow them on this host:"
     echo "  rm -f $unit_settings/*.d/zz-totemd-hold.$service.conf && systemctl daemon-reload"
+}
+
+# explain_protection MOUNT
+explain_protection() {
     # The runner has had no chance to undo this after a power cut. Only it can tell its flag from an administrator's.
     directory=$(systemd-escape --unescape --path -- "${1%.mount}" 2>/dev/null) || return 0
     if ! grep -qF " $directory " /proc/mounts && lsattr -dl "$directory" 2>/dev/null | grep -qw Immutable; then
@@ -307,15 +308,14 @@ release_guards() {
         [ ! -e "$order" ] || delete_drop_in "$order"
     done
     [ -n "$(guarded_units)" ] || return 0
-    for mount in $(guarded_units); do
-        case $mount in *.mount) hold_service "$mount" ;; esac
+    for held in $(services_to_hold); do
+        hold_service "$held"
     done
-    advice=$(disable_command)
     for unit in $(guarded_units); do
+        case $unit in *.mount) explain_protection "$unit" ;; esac
         delete_drop_in "$unit_settings/$unit.d/$guard_name"
     done
     echo "totemd: the cluster no longer controls the units of its services on this host."
-    [ -z "$advice" ] || printf 'Enabled units start at the next boot, even if the cluster runs them. To prevent that:\n  %s\n' "$advice"
 }
 
 # These guards of docker, podman and libvirt run a script in the runner's state directory.

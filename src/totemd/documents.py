@@ -35,6 +35,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "escapes",
     "fencing",
     "fixed_startup",
+    "guards_since",
     "has_receiver",
     "is_unchecked",
     "is_unproven",

@@ -14,13 +14,12 @@ from totemd.services.cluster_version import COMMITTED_FILE
 
 LIBRARY = Path(__file__).parents[2] / "packaging/removal.sh"
 MOUNT = r"srv-my\x2ddata.mount"
-SERVICES = {MOUNT: "db", "db.service": "db", "db@.service": "db", "web.service": "db2"}
+SERVICES = {MOUNT: "db", "db.service": "db", "db@.service": "db", "web.service": "db2", "db-idle.service": "db3"}
 SYSTEMCTL = """
 systemctl() {
     case $* in
     "is-enabled -- db"*) echo disabled ;;
     is-enabled*) echo enabled ;;
-    disable*) printf '%s\\n' "$@" ;;
     esac
 }
 """
@@ -173,9 +172,7 @@ def test_a_removal_says_what_stays(call, tmp_path):
     assert set(SERVICES) <= set(said.split())
     assert "firewall" not in said
     assert "may still run" not in said
-    disable, purge = re.findall("^  here: (.*)", said, re.MULTILINE)
-    assert call(disable).split() == ["disable", MOUNT, "web.service"]
-    assert purge == "purge"
+    assert re.findall("^  here: (.*)", said, re.MULTILINE) == ["purge"]
 
     call("release_guards")
     assert call("explain_removal build purge .") == ""
@@ -235,17 +232,17 @@ def test_a_mount_is_spared_also_if_a_parent_of_the_directory_is_a_link(call, tmp
     assert [path.name for path in state.rglob("*") if path.is_file()] == ["foreign"]
 
 
-def test_a_purge_keeps_only_the_users_of_a_disk_blocked(call, tmp_path):
+def test_a_purge_keeps_only_the_services_with_a_disk_or_an_enabled_unit_blocked(call, tmp_path):
     override = tmp_path / "web.service.d/override.conf"
     override.touch()
     said = call("release_guards")
     holds = {host_files.hold_path("db", unit) for unit in (MOUNT, "db.service")}
+    holds.add(host_files.hold_path("db2", "web.service"))
     assert set(tmp_path.glob("*/*")) == {override, *holds}
     for hold in holds:
         assert hold.read_text().endswith(f"[Unit]\nConditionPathExists=!{hold}\n")
-    allow, disable = re.findall("^  (.*)", said, re.MULTILINE)
-    assert "web.service" in call(disable)
-    call(allow)
+    for allow in re.findall("^  (.*)", said, re.MULTILINE):
+        call(allow)
     assert set(tmp_path.glob("*/*")) == {override}
 
 

@@ -16,6 +16,7 @@ from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.renaming import Renaming
 from totemd.ha.admin.requests import find_service, summary
+from totemd.ha.core.model.warning_kinds import NO_GUARD, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse_all
 from totemd.ha.service_file.writing import export
 from totemd.ha.settings import BLANK
@@ -101,6 +102,7 @@ def apply_services(
     dry_run: _DryRun = False,
     wait_s: services.Wait = services.WAIT_S,
     plan: _Plan = None,
+    acknowledge: services.Risks = None,
     source: Annotated[str, Field("The name of the file or files in errors", local=True)] = "the file",
     files: Annotated[Mapping[str, bytes] | None, Field("Files by name, in place of the body", local=True)] = None,
     show: _Shown = lambda *_: None,
@@ -118,6 +120,7 @@ def apply_services(
         raise CommandError(f"nothing was changed:\n{error}", "invalid") from None
     before = session.services.view()
     proposal = FileProposal(with_node_ids(before, file), prune, force, dry_run, not session.is_local, plan)
+    proposal = replace(proposal, acknowledged=_node_risks(acknowledge))
     return _carry_out(session, before, proposal, wait_s, show)
 
 
@@ -139,6 +142,7 @@ def rename_service(
     force: _Force = False,
     dry_run: _DryRun = False,
     wait_s: services.Wait = services.WAIT_S,
+    acknowledge: services.Risks = None,
     show: _Shown = lambda *_: None,
 ) -> AppliedServices:
     """Give a service another name, also in the settings of the services that name it. A stopped one stays stopped."""
@@ -147,7 +151,17 @@ def rename_service(
     session.services.require(renaming.check_current)
     file = with_node_ids(before, renaming.file())
     proposal = FileProposal(file, force=force, dry_run=dry_run, is_token=not session.is_local, renamed=name)
+    proposal = replace(proposal, acknowledged=_node_risks(acknowledge))
     return replace(_carry_out(session, before, proposal, wait_s, show), unlisted=())
+
+
+def _node_risks(acknowledge: str | None) -> tuple[str, ...]:
+    ids = services.risk_ids(acknowledge)
+    for one in ids:
+        if kind_of(one) != NO_GUARD:
+            text = f"--acknowledge takes only {NO_GUARD}:NODEID here: put {one} into the service's key `acknowledge`"
+            raise CommandError(text, "invalid")
+    return ids
 
 
 def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: float, show: _Show) -> AppliedServices:

@@ -144,10 +144,19 @@ def is_enabled(unit: str) -> bool:
 
 def has_runner(socket: str | None) -> bool:
     """Return whether totemd-services, which runs highly available services, is active for the daemon at `socket`."""
+    return _is_active_beside(socket, RUNNER_UNIT)
+
+
+def expects_runner(socket: str | None) -> bool:
+    """Return whether systemd starts totemd-services for the daemon at `socket` as soon as there is a service."""
+    return _is_active_beside(socket, RUNNER_TRIGGER)
+
+
+def _is_active_beside(socket: str | None, unit: str) -> bool:
     from totemd.client.protocol import TOTEMD, socket_path
 
     is_system_daemon = socket_path(socket) == TOTEMD.socket and has_systemd()
-    return is_system_daemon and systemctl("--quiet", "is-active", RUNNER_UNIT).returncode == 0
+    return is_system_daemon and systemctl("--quiet", "is-active", unit).returncode == 0
 
 
 def stop_runner(*, is_going: bool = False) -> bool:
@@ -168,7 +177,7 @@ def release_managed_units() -> list[str]:
     """Release the systemd units of highly available services, so that they can be started by hand again.
 
     This stops totemd-services and removes the drop-in files that control those units. Return a notice for each
-    mount that stays blocked. May raise OSError.
+    service whose units stay blocked. May raise OSError.
     """
     from totemd.ha.host_files import read_guards
     from totemd.ha.mounts import holds

@@ -22,9 +22,9 @@ from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.forecast.memory import overcommitted_now
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.forecast.results import Event, Forecast
-from totemd.ha.host_files import hold_path
+from totemd.ha.host_files import start_by_hand
 from totemd.ha.settings import BY_KEY, Kind, Settings, canonical
-from totemd.ha.status import Overview, View, by_text, failure_logs
+from totemd.ha.status import Overview, View, failure_logs
 from totemd.ids import NodeId
 from totemd.limits import FEW_SERVICES_MAX
 from totemd.ownership.migration import Manner
@@ -261,11 +261,10 @@ def review_preview(
         session.warn(prefix + text)
     kept = {unit.name for node in preview.nodes for unit in node.units}.union(shared)
     if not all(node.unchecked for node in preview.nodes):
-        if leaving := [unit for unit in _units(view, name) if unit not in kept and unit not in taken]:
-            advice = _unit_advice("Units that leave a service", leaving)
+        units = dict.fromkeys((*_units(view, name), *sorted(_mounts(view, name))))
+        if leaving := [unit for unit in units if unit not in kept and unit not in taken]:
+            advice = _unit_advice(name, "Units that leave a service", leaving)
             session.warn("\n  ".join([f"{name} no longer manages {', '.join(leaving)}:", *advice]))
-        if released := _mounts(view, name) - kept:
-            session.warn(_about_holds(name, released))
     for node in preview.nodes:
         if session.is_local and node.nodeid == view.ring.nodeid:
             own_shell.check(name, node.stops)
@@ -276,11 +275,11 @@ def _units(view: View, name: str) -> tuple[str, ...]:
     return definition.resources.units if definition else ()
 
 
-def _unit_advice(subject: str, units: Sequence[str]) -> list[str]:
+def _unit_advice(name: str, subject: str, units: Sequence[str]) -> list[str]:
     """Say what becomes of units that no service manages any more."""
     return [
-        f"{subject} stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}",
-        "Units that are enabled will start at boot again, on every node.",
+        f"{subject} stay stopped. Those that a node would start by itself stay blocked, also at boot.",
+        f"To run them by hand, on one node: {start_by_hand(name, units)}",
     ]
 
 
@@ -289,13 +288,6 @@ def _mounts(view: View, name: str) -> set[str]:
     if definition := view.snapshot.definitions.get(name):
         units.update(definition.resources.units)
     return {printable(unit) for unit in units if unit.endswith(".mount")}
-
-
-def _about_holds(name: str, mounts: Iterable[str]) -> str:
-    return (
-        f"on a node that would start {', '.join(sorted(mounts))} or its users by itself, the units that leave {name} "
-        f"stay blocked. To allow them, on one node: rm -f {hold_path(name)}"
-    )
 
 
 def spelled_out(view: View, key: str, value: Any) -> Any:
@@ -309,7 +301,6 @@ def spelled_out(view: View, key: str, value: Any) -> Any:
 
 def _preview_warnings(name: str, preview: Preview, *, forced: bool) -> Iterator[str]:
     allowed = [node for node in preview.nodes if node.allowed]
-    yield from (f"not checked on {line}" for line in by_text((node.name, node.unchecked) for node in preview.nodes))
     yield from preview.check_warnings
     if forced or not preview.refusals:
         yield from (f"despite this: {text}" for text in preview.refusals)
@@ -436,7 +427,7 @@ def acknowledge_warnings(session: Session, name: Name, ids: tuple[str, ...] = ()
         "service remove NAME",
         "DELETE /services/{name}",
         "the removal of service {name}",
-        "Units that are enabled will start at boot again, on every node, unless the service has a mount.",
+        "Its units stay stopped on all nodes. Enabled ones stay blocked, also at boot.",
         typed=True,
     )
 )
@@ -460,10 +451,7 @@ def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wai
 def removal_advice(view: View, name: str) -> list[str]:
     """Say what becomes of a service's units once it is removed."""
     units = _units(view, name)
-    lines = _unit_advice("Its units", units) if units else []
-    if mounts := _mounts(view, name):
-        lines.append(f"But {_about_holds(name, mounts)}")
-    return lines
+    return _unit_advice(name, "Its units", units) if units else []
 
 
 @operation(

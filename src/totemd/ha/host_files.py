@@ -15,6 +15,7 @@
 
 import _thread
 import os
+import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -115,6 +116,11 @@ def supervisor_drop_in(unit: str) -> Path:
 def hold_path(name: str, unit: str = "*") -> Path:
     """Return the drop-in that blocks a former unit of service `name`, or a shell pattern for all of them."""
     return guard_path(unit).with_name(f"{HOLD_PREFIX}{name}.conf")
+
+
+def start_by_hand(name: str, units: Sequence[str]) -> str:
+    """Return the shell command that starts former units of service `name` on one host."""
+    return f"rm -f {hold_path(name)}; systemctl start {shlex.join(units)}"
 
 
 def remove_holds(unit: str) -> None:

@@ -18,7 +18,7 @@ from totemd.ha.core.model.observation import (
 )
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
 from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
-from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, OUTDATED_DISK, UNLOADABLE_STATE
+from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, NO_GUARD, OUTDATED_DISK, UNLOADABLE_STATE
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.layout import Destination, partners_of
 from totemd.ha.core.placing.plan import destinations
@@ -60,6 +60,7 @@ EXPOSED: Final = f"users other than root can write the file: run `chown -R root`
 """The error message for a file that totemd-services does not trust, because non-root users can write it."""
 
 
+_NO_GUARD: Final = "the node has no guard for the service's new units or payloads, and may start them at its boot"
 _DISK_FAILS: Final = "its replica of the shared files cannot write to its disk, so it could not record a takeover"
 
 
@@ -523,6 +524,8 @@ class View(Cluster):
         if cause and cause.effect is not Effect.BARS and (is_owner or has_copy or nodeid in self.absent_stores):
             cause = None
         reported = list(map(self._with_safe_advice, report.conditions))
+        if nodeid in self.unguarded(placement):
+            reported.append(Condition(NO_GUARD, str(nodeid), _NO_GUARD))
         conditions = shown_conditions(reported, definition.acknowledged, cause)
         if placement.eligibility.is_allowed(nodeid) and report.name:
             conditions += shown_unfenced(name, definition, report.units, self.machine(nodeid))
@@ -645,7 +648,7 @@ class View(Cluster):
         )
         if found.state == State.STARTING and (predecessor := self.why_preceded(name)):
             return State.WAITING, f"the service cannot start while {predecessor}"
-        if found.state == State.STARTING and (placement.sightings.strays or awaits_answer):
+        if found.state == State.STARTING and (placement.sightings.strays or awaits_answer or self.unguarded(placement)):
             return State.WAITING, f"the service cannot start while {self.why_held_back(name)}"
         if found.state == State.FAILED and not self.in_maintenance(name):
             return State.STOPPING, reason

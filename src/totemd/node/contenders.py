@@ -82,7 +82,11 @@ class Contenders:
     def _for_runners(self) -> dict[str, object]:
         stores = {member.nodeid for member in self._cpg.members(FILES)}
         without_store = [nodeid for nodeid in self._context.members if nodeid not in stores]
-        return {**self._going.report(), "without_store": without_store}
+        return {
+            **self._going.report(),
+            "without_store": without_store,
+            "listed": sorted(self._nodelists.in_force.votes),
+        }
 
     def present(self, prefix: bytes) -> dict[str, NodeId]:
         """Return {instance id: node id} for the connected processes that compete for one service or leader election.

@@ -262,6 +262,8 @@ class LeaseState:
     """The nodes that have left the ring during an announced pause. They do not count as absent yet."""
     without_store: tuple[NodeId, ...] = ()
     """The members whose store is not connected, so that their runners can claim nothing."""
+    listed: tuple[NodeId, ...] = ()
+    """The nodes in the nodelist, present or not; empty for an election."""
 
 
 Done: TypeAlias = Callable[[int, float], None]

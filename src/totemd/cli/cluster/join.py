@@ -16,7 +16,7 @@ from typing import Final
 
 from totemd.admin import replica_setup
 from totemd.admin.inviter import RETRY_S, JoinFailed, connect_to_member, rejection
-from totemd.admin.service_units import daemon_unit, has_unit, systemctl
+from totemd.admin.service_units import daemon_unit, expects_runner, has_unit, systemctl
 from totemd.cli.cluster import probing as cluster_probing
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.cluster.unattended.existing_node import report_existing_node
@@ -39,15 +39,17 @@ from totemd.managed.join.link_addresses import choose_links
 from totemd.managed.join.messages import FROM_MEMBER_MAX, TEXTS_MAX, Report, decode, encode
 from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
-from totemd.naming import name_and_id
+from totemd.naming import abbreviated, name_and_id
 from totemd.presentation.terminal.command import CommandError, print_result, print_warning, progress
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_interrupt
+from totemd.presentation.terminal.operations import local_session
 from totemd.presentation.terminal.secret_words import read_secret
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
 
 POLL_S: Final = 0.2
+GUARDS_MIN_S: Final = 30.0
 
 
 def join(arguments: Namespace) -> int:
@@ -113,6 +115,7 @@ def _finish(
     progress(arguments, "waiting for this host to become a voting member")
     with report_interrupt(arguments, lambda: _DAEMON_STARTED_HINT):
         _wait_until_counted(arguments, finish.nodeid, deadline)
+        _wait_until_guarded(arguments, finish.nodeid, deadline)
     files.end_joining()
     facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": cluster, "put_aside": aside}
     text = f"This host is {name_and_id(finish.nodeid, name)} of {cluster}.{_replica_hint(files)}"
@@ -398,6 +401,33 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
         f"reserves the nodelist entry for {JOIN_TIMEOUT_S} s. To resume, run totemctl cluster join with the same "
         "ticket (without --replace)"
     )
+
+
+def _wait_until_guarded(arguments: Namespace, nodeid: NodeId, deadline: float) -> None:
+    """Wait until a boot of this host would start no unit of the cluster's services (OWN-45). Raise JoinFailed."""
+    if not expects_runner(arguments.socket) or not replica_setup.is_switched_on():
+        return
+    # The wait for the vote may have used up the time.
+    deadline = max(deadline, time.monotonic() + GUARDS_MIN_S)
+    while problem := _why_unguarded(arguments, nodeid):
+        if time.monotonic() >= deadline:
+            raise JoinFailed(
+                f"this host is a member, but its next boot may start the units of the cluster's services: {problem}. "
+                "Do not reboot it. See `totemctl health`, and run totemctl cluster join with the same ticket again"
+            )
+        time.sleep(POLL_S)
+
+
+def _why_unguarded(arguments: Namespace, nodeid: NodeId) -> str:
+    try:
+        with local_session(arguments) as session:
+            # Without a majority of the replicas, only `cluster recover` helps, and that may need this node.
+            if session.store.status()["reason"] != "no_majority":
+                session.store.barrier()
+            names = session.services.view().unguarded_on(nodeid)
+    except TotemdClientError as error:
+        return f"it cannot read the shared files ({error})"
+    return f"totemd-services has not guarded {abbreviated(names)}" if names else ""
 
 
 def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:

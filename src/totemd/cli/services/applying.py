@@ -56,6 +56,7 @@ def apply(arguments: Namespace) -> int:
         "source": abbreviated(map(_label, dict.fromkeys(given))),
         "wait_s": wait_of(arguments),
         "show": partial(_show, arguments),
+        "acknowledge": ",".join(arguments.acknowledge),
     }
     with open_session(arguments) as session:
         done = call(apply_services, session, arguments, **options)
@@ -67,8 +68,9 @@ def apply(arguments: Namespace) -> int:
 
 def rename(arguments: Namespace) -> int:
     """Run `totemctl service rename`."""
+    options = {"wait_s": wait_of(arguments), "show": partial(_show, arguments)}
     with open_session(arguments) as session:
-        done = call(rename_service, session, arguments, wait_s=wait_of(arguments), show=partial(_show, arguments))
+        done = call(rename_service, session, arguments, acknowledge=",".join(arguments.acknowledge), **options)
     return print_outcome(arguments, session, done, "\n".join(_result_lines(arguments, done)))
 
 

@@ -4,6 +4,7 @@ import re
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Final
 
+from totemd.cli.services.options import add_acknowledge
 from totemd.cli.services.parsers import SERVICE_EXIT_HELP, TIMEOUT_S, add_files_socket
 from totemd.presentation.terminal.command_line import Commands, seconds
 
@@ -83,6 +84,7 @@ def add_file_commands(commands: Commands) -> None:
     for parser in (apply, rename):
         _add_waiting(parser)
     for parser in (diff, apply, rename):
+        add_acknowledge(parser)
         parser.add_argument(
             "--force", action="store_true", help="go ahead although the nodes object, or none can run a service"
         )

@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin.access import Access, Writes
+from totemd.ha.admin.defining import guard_refusal
 from totemd.ha.admin.file_plan import Answers, FilePlan, FileProposal, same_settings
 from totemd.ha.admin.handovers import stop_writes, why_not_at_rest
 from totemd.ha.admin.requests import is_at_rest
@@ -104,9 +105,11 @@ def _check_undisturbed(first: FilePlan, plan: FilePlan) -> None:
 def _check_objections(plan: FilePlan, proposal: FileProposal) -> None:
     errors = []
     for name, preview in plan.previews.items():
-        if preview.refusals:
+        if preview.refusals and not proposal.force:
             errors.append((name, f"{'; '.join(preview.refusals)}; --force overrides this"))
-    if errors and not proposal.force:
+        elif refusal := guard_refusal(plan.view, name, plan.changed[name], preview, proposal.acknowledged):
+            errors.append((name, refusal))
+    if errors:
         raise proposal.refusal("failed", errors)
 
 

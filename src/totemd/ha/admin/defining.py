@@ -1,6 +1,6 @@
 """Defines a service or changes its settings: first asks the nodes, then stores the definition."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from totemd.client.errors import Refused
 from totemd.ha.admin import storage
@@ -11,12 +11,13 @@ from totemd.ha.admin.requests import changeable, log_removals, request
 from totemd.ha.admin.settings import applied, needs_inquiry, same_parts, validate, validate_change
 from totemd.ha.core.model.contradictions import awaits_vetting
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.guards import needs_guards, risk_id, with_guard_wait
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
 from totemd.ha.core.model.migrations import stored_forms
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.core.model.warning_kinds import VITAL
 from totemd.ha.settings import DEFAULTS, Settings
-from totemd.ha.status import View
+from totemd.ha.status import View, by_text
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX
 from totemd.ownership.migration import Manner
@@ -64,7 +65,9 @@ def submit(
         if needs_inquiry(checked, new) and needs_inquiry(old, new):
             raise Refused("conflict", f"someone else has changed service {name} meanwhile: try again")
         new = storage.with_disks_to_fence(view, name, new, answers)
-        return definition_writes(view, name, with_forced_units(new, answers) if proposal.force else new, preview)
+        if proposal.force:
+            new = with_forced_units(new, answers)
+        return definition_writes(view, name, new, preview, accepted=proposal.acknowledged)
 
     if proposal.dry_run or needs_inquiry(view.snapshot.definitions.get(name), checked):
         answers = assessed(access, view, Inquiry(name, checked), report)
@@ -78,8 +81,26 @@ def submit(
         show(preview)
         if preview.refusals and not proposal.force:
             raise Refused("failed", f"nothing was changed: {'; '.join(preview.refusals)}; --force overrides this")
+        if refusal := guard_refusal(view, name, informed, preview, proposal.acknowledged):
+            raise Refused("failed", f"nothing was changed: {refusal}")
     version = 0 if proposal.dry_run else access.write(decide)
     return Submission(proposal.dry_run or bool(version), version, preview)
+
+
+def guard_refusal(view: View, name: str, new: Definition, preview: Preview, accepted: Collection[str]) -> str:
+    """Return which nodes would get no guard for new units or payloads, or "". --force is no way out (OWN-45)."""
+    if not needs_guards(view.snapshot.definitions.get(name), new, view.snapshot.owners.get(name)):
+        return ""
+    absent = [node for node in preview.nodes if node.unchecked and risk_id(node.nodeid) not in accepted]
+    if not absent:
+        return ""
+    causes = "; ".join(by_text((node.name, node.unchecked) for node in absent))
+    options = " ".join(f"--acknowledge {risk_id(node.nodeid)}" for node in absent)
+    return (
+        f"a node would get no guard for the new units or payloads, and could start a second copy at its boot "
+        f"({causes}); bring it back, remove it from the cluster, or make sure that it cannot start them "
+        f"and add {options}"
+    )
 
 
 def with_forced_units(new: Definition, answers: Mapping[NodeId, Assessment]) -> Definition:
@@ -91,11 +112,18 @@ def with_forced_units(new: Definition, answers: Mapping[NodeId, Assessment]) -> 
     return replace(new, acknowledged=tuple(sorted(acknowledged)))
 
 
-def definition_writes(view: View, name: str, new: Definition, preview: Preview | None, target: NodeId = 0) -> Writes:
-    """Return the writes that store a checked definition. `target` is that of a move which is to go on."""
+def definition_writes(
+    view: View, name: str, new: Definition, preview: Preview | None, target: NodeId = 0, accepted: Collection[str] = ()
+) -> Writes:
+    """Return the writes that store a checked definition.
+
+    `target` is that of a move which is to go on, and `accepted` has the ids that were given with the command.
+    """
+    old = view.snapshot.definitions.get(name)
+    owner = view.snapshot.owners.get(name)
     writes = dict(log_removals(view, name))
     # A command's inquiry does not probe the addresses that the service has already.
-    is_unchecked = awaits_vetting(view.snapshot.definitions.get(name), view.snapshot.owners.get(name))
+    is_unchecked = awaits_vetting(old, owner)
     # Release 0.6 reads this; it goes with the next release.
     mode = FOLLOWING if new.follow else AUTOMATIC
     new = replace(new, is_unchecked=is_unchecked, terms=replace(new.terms, mode=mode))
@@ -104,10 +132,12 @@ def definition_writes(view: View, name: str, new: Definition, preview: Preview |
         path = f"{OWNERS}/{name}"
         new = replace(new, adopt=preview.adopt)
         writes[path] = reservation(new.adopt, new.terms, previous=view.snapshot.versions.get(path, 0))
-    # File versions only rise, so no report about an earlier service of this name has this revision.
-    revision = max(view.snapshot.versions.values(), default=0) + 1
+    # No report or owner record may have reached this revision. Another cluster's can exceed all file versions.
+    used = [0, *view.snapshot.versions.values(), *(entry.revision for entry in view.snapshot.reports_on(name))]
+    used += old.revision if old else 0, owner.examined if owner else 0
+    new = with_guard_wait(old, replace(new, revision=max(used) + 1), owner, accepted)
     manner = new.manner if target else Manner.ANY
-    return {**writes, **request(view, name, replace(new, revision=revision), target, manner=manner)}
+    return {**writes, **request(view, name, new, target, manner=manner)}
 
 
 def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessment]) -> Definition | None:

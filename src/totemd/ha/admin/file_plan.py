@@ -18,11 +18,11 @@ from totemd.ha.admin.settings import (
     has_new_followed_check,
     keeps_running,
     needs_inquiry,
-    payloads_beyond,
     validate,
     validate_change,
 )
-from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.definitions import Definition, payloads_beyond
+from totemd.ha.core.model.guards import needs_guards
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.migrations import with_named_mounts
 from totemd.ha.core.model.paths import DEFINITIONS
@@ -52,6 +52,8 @@ class FileProposal:
     """That of the only plan which may be carried out."""
     renamed: str = ""
     """The one service to remove without `prune`. The file's new service starts only if this one is to run."""
+    acknowledged: tuple[str, ...] = ()
+    """The ids of the nodes' risks to accept for the services that get new units or payloads."""
 
     def refusal(self, code: str, errors: list[tuple[str, str]]) -> Refused:
         """Return one error for pairs of a service of the file and a complaint."""
@@ -122,7 +124,7 @@ class FilePlan:
             old = self._stored.get(name)
             stateful = storage.is_stateful(self.view, name, draft, self._answers.get(name, {}))
             new = applied(self._settings(name), old, with_watchdog, stateful=stateful)
-            new = replace(new, acknowledged=self._acknowledged(name))
+            new = replace(new, acknowledged=self._acknowledged(name, new))
             if not same_settings(old, new) or self._resumes(name):
                 changed[name] = new
         return changed
@@ -150,12 +152,14 @@ class FilePlan:
                 del settings[key]
         return settings
 
-    def _acknowledged(self, name: str) -> tuple[str, ...]:
+    def _acknowledged(self, name: str, new: Definition) -> tuple[str, ...]:
         before = self._stored.get(name, BLANK).acknowledged
         warnings = with_named_mounts(self._services[name].acknowledged, before)
         warnings.update(filter(is_momentary, before))
         # These come from --force, and not from the file.
         warnings.update(warning for warning in before if kind_of(warning) == VITAL)
+        if needs_guards(self._stored.get(name), new, self.view.snapshot.owners.get(name)):
+            warnings.update(self._proposal.acknowledged)
         return tuple(sorted(warnings))
 
     def _future_view(self) -> View:
@@ -269,7 +273,8 @@ class FilePlan:
             # With a vital unit, only --force stores the plan.
             new = with_forced_units(new, answers)
         target = view.placement(name).target if old else 0
-        return self._after_givers(name, definition_writes(view, name, new, self.previews.get(name), target))
+        writes = definition_writes(view, name, new, self.previews.get(name), target, self._proposal.acknowledged)
+        return self._after_givers(name, writes)
 
     def _after_givers(self, name: str, writes: Writes) -> Writes:
         """Make the definition a later request than any of the services from which it gets units.

@@ -8,8 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from totemd.ha.admin.access import Writes
 from totemd.ha.admin.requests import why_pending
-from totemd.ha.admin.settings import payloads_beyond
-from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.definitions import Definition, payloads_beyond
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.settings import BLANK
 from totemd.ha.status import View

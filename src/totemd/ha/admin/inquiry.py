@@ -26,7 +26,7 @@ from totemd.record import replace
 from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, UNIT_LOG, Answer, Failure
 
 ANSWER_S: Final = 50.0
-"""How long a runner may take to start and answer. A service is added unchecked after that, so allow for slow hosts."""
+"""How long a runner may take to start and answer. New units are refused after that, so allow for slow hosts."""
 LOG_S: Final = 20.0
 """How long a runner may take to start and read a unit's log."""
 REPORTED_S: Final = 3.0

@@ -1,6 +1,5 @@
 """Judges new definitions by the services before and after them, and says how to go back. No IO."""
 
-import shlex
 from collections.abc import Collection, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final
@@ -13,6 +12,7 @@ from totemd.ha.admin.settings import keeps_running
 from totemd.ha.core.local.check_times import detection_s
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import OWNERS
+from totemd.ha.host_files import start_by_hand
 from totemd.ha.service_file.writing import export
 from totemd.ha.status import View, failure_logs
 from totemd.ids import NodeId
@@ -228,8 +228,8 @@ def way_back(
     for name in sorted(added):
         if new[name].adopt and not has_run(before, name, new[name]):
             # The removal stops the units, which ran before the change.
-            units = shlex.join(new[name].resources.units)
-            commands.append(f"# Then, on {after.label(new[name].adopt)}: systemctl start {units}")
+            start = start_by_hand(name, new[name].resources.units)
+            commands.append(f"# Then, on {after.label(new[name].adopt)}: {start}")
     return "\n".join(commands)
 
 

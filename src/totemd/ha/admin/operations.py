@@ -42,6 +42,7 @@ from totemd.ha.admin.requests import (
 from totemd.ha.admin.routes import routes_after_drain
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition, Policy
 from totemd.ha.core.model.migrations import former_ids
+from totemd.ha.core.model.guards import risk_id
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import (
     ADDRESS_TAKEN,
@@ -307,6 +308,7 @@ class Admin:
             before = set(definition.acknowledged)
             current = {one.id for node in nodes for one in node.warnings}
             current.update(view.placement(name).eligibility.pins)
+            current.update(map(risk_id, view.placement(name).sightings.unguarded(view.labels)))
             known = ", ".join(sorted(current)) or "none"
             if not (ids or undo):
                 raise Refused("invalid", f"name the warnings to accept by their ids; those of {name}: {known}")
@@ -464,6 +466,7 @@ class Admin:
             )
             previous = view.snapshot.versions[path]
             released = OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)
+            released = replace(released, examined=found.examined)
             released = replace(released, ran_on=found.ran_on, ran_with=found.ran_with, migration=found.migration)
             released = replace(released, payloads=tuple(one for one in found.payloads if one.is_confirmed))
             # OWN-24: an agent may still be running.

@@ -105,7 +105,7 @@ def deletions(view: View, name: str) -> Writes:
 
 def check_movable(view: View, name: str) -> None:
     """Raise Refused if a possible copy would keep every other node from taking the service (OWN-33)."""
-    if view.placement(name).sightings.unobserved:
+    if view.placement(name).sightings.unobserved or view.unguarded(view.placement(name)):
         raise Refused("invalid", f"{name} cannot move while {view.why_held_back(name)}")
 
 

@@ -13,10 +13,10 @@ from totemd.ha.core.model.definitions import (
     FOLLOWS_COMMAND,
     Definition,
     needs_no_restart,
+    payloads_beyond,
     same_resources,
     validate_name,
 )
-from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.signals import lookalikes
 from totemd.ha.settings import (
     BLANK,
@@ -90,12 +90,6 @@ def needs_inquiry(old: Definition | None, new: Definition) -> bool:
         or old.fencing != new.fencing
         or set(old.payloads) != set(new.payloads)
     )
-
-
-def payloads_beyond(definition: Definition, other: Definition) -> list[PayloadName]:
-    """Return the payloads that `definition` names, except those that `other` names whole."""
-    others = other.named_payloads
-    return [payload for payload in definition.named_payloads if not any(one.covers(payload) for one in others)]
 
 
 def _check_named_services(view: View, name: str, new: Definition, setting: Setting, future: View) -> None:

@@ -7,6 +7,7 @@ from functools import cached_property
 from totemd.client.records import Node, Status, WitnessStatus
 from totemd.client.versions import version_in
 from totemd.errors import printable
+from totemd.ha.core.model.guards import risk_id, shows_guards
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.observation import Observation, combine, maybe_present, maybe_unable
 from totemd.ha.core.model.paths import DEFINITIONS
@@ -158,7 +159,7 @@ class Cluster:
             return f"{self.label(nodeid)} objects to its imported or restored definition: {printable(objection.text)}"
         nodeids = placement.sightings.strays or placement.sightings.unobserved
         if not nodeids:
-            return ""
+            return self._why_unguarded(name, placement)
         where = self.label(*nodeids)
         evidence = printable(placement.eligibility.observation(nodeids[0]).evidence)
         if placement.sightings.strays:
@@ -167,6 +168,31 @@ class Cluster:
         return (
             f"it may be active on {where} ({evidence}); fix that, or make sure that it is not active there and run "
             f"`totemctl service acknowledge {name} {ids}`"
+        )
+
+    def unguarded(self, placement: Placement) -> list[NodeId]:
+        """Return the nodes that lack a service's guards, and are not about to write them (OWN-45)."""
+        lacking = placement.sightings.unguarded(self.labels)
+        if not lacking:
+            return []
+        working = set(self.present.values()) - self.absent_stores - placement.sightings.refused
+        return [nodeid for nodeid in lacking if nodeid not in working or nodeid in placement.sightings.fitness]
+
+    def unguarded_on(self, nodeid: NodeId) -> list[str]:
+        """Return the services whose guards a node's present runner has not reported. Its id may have been another's."""
+        report = self.snapshot.reports.get(nodeid)
+        entries = self.snapshot.fitness[nodeid] if report and report.instance in self.present else {}
+        with_units = {name: one for name, one in self.snapshot.definitions.items() if one.resources.units}
+        return sorted(name for name, one in with_units.items() if not shows_guards(entries.get(name), one))
+
+    def _why_unguarded(self, name: str, placement: Placement) -> str:
+        nodeids = self.unguarded(placement)
+        if not nodeids:
+            return ""
+        return (
+            f"its new units or payloads have no guard on {self.label(*nodeids)}, and may start there at a boot; "
+            "bring that node back or repair it, or make sure that it cannot start them and run "
+            f"`totemctl service acknowledge {name} {' '.join(map(risk_id, nodeids))}`"
         )
 
     def why_preceded(self, name: str) -> str:

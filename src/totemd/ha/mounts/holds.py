@@ -1,13 +1,14 @@
-"""Removes guards without letting this host mount a disk that another may be using.
+"""Removes guards without letting a unit start on every host at the next boot (OWN-45).
 
-A mount that the host would start by itself gets a hold in place of its guard, and so do the units that leave its
-service with it. systemd would otherwise still run fsck on the disk, and the servers in the bare directory.
+A unit that the host would start by itself gets a hold in place of its guard. If that is a mount, so do the units that
+leave its service with it. systemd would otherwise still run fsck on the disk, and the servers in the bare directory.
 """
 
 import os
 import shlex
 import subprocess
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -20,9 +21,10 @@ FSTAB: Final = Path("/etc/fstab")
 QUERY_S: Final = 10.0
 
 _STARTED_BY: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy", "OnSuccessOf", "ConsistsOf")
-"""The last are the units that their guards tie to the mount."""
+"""The last are the units that their guards tie to a mount."""
+_BOOT: Final = "default.target"
 _TEXT: Final = """\
-# totemd no longer manages this unit, and another host may be using the disk of {mount}.
+# totemd no longer manages this unit, and another host may be running it or using its disk.
 # To use it on this host, delete this file.
 [Unit]
 ConditionPathExists=!{file}
@@ -30,46 +32,68 @@ ConditionPathExists=!{file}
 
 
 def release(units: Collection[str], shared: Collection[str] = ()) -> list[str]:
-    """Remove the units' guards, and return a notice for each mount that is held. Raises OSError.
+    """Remove the units' guards, and return a notice for each service that leaves holds. Raises OSError.
 
-    All hosts may have the mounts in `shared`. systemd must reload afterwards.
+    All hosts may run the units in `shared`. systemd must reload afterwards.
     """
     services = {unit: host_files.guarded_service(text) for unit, text in host_files.read_guards().items()}
-    notices = []
-    for mount in sorted(unit for unit in services.keys() & units if unit.endswith(".mount")):
-        name, path = services[mount], table.mount_point(mount)
-        seal.unseal(path)
-        if mount not in shared and (_is_automatic_in_fstab(path) or _may_start_by_itself(mount)):
-            for unit in units:
-                # A template's drop-in would also block the instances that join a service later.
-                if services.get(unit) == name and unit not in shared and "@." not in unit:
-                    file = host_files.hold_path(name, unit)
-                    host_files.update(file, _TEXT.format(mount=mount, file=file), durably=True)
-            notices.append(
-                f"another host may be using {path}, so the former units of service {name} stay blocked here, also at "
-                f"boot. To allow them on this host, run: rm -f {host_files.hold_path(name)}"
-            )
+    # A template's drop-in would also block the instances that join a service later.
+    leaving = sorted(unit for unit in services.keys() & units if unit not in shared and "@." not in unit)
+    starters = _read_starters(leaving)
+    automatic = {unit for unit in leaving if _may_start_by_itself(unit, starters, shared)}
+    with_mount = {services[unit] for unit in automatic if unit.endswith(".mount")}
+    held = defaultdict(list)
+    for unit in leaving:
+        if unit in automatic or services[unit] in with_mount:
+            file = host_files.hold_path(services[unit], unit)
+            host_files.update(file, _TEXT.format(file=file), durably=True)
+            held[services[unit]].append(unit)
     for unit in units:
+        if unit in services and unit.endswith(".mount"):
+            seal.unseal(table.mount_point(unit))
         host_files.remove_guard(unit)
-    return notices
+    return [
+        f"these former units of service {name} stay blocked here, also at boot, so that they do not start on several "
+        f"hosts: {', '.join(blocked)}. To allow them on this host, run: rm -f {host_files.hold_path(name)}"
+        for name, blocked in held.items()
+    ]
 
 
-def _may_start_by_itself(mount: str) -> bool:
-    """Return False only if systemd confirms that nothing but an administrator starts the mount or its users."""
-    found, new = {mount}, {mount}
+def _may_start_by_itself(unit: str, starters: Mapping[str, set[str]], shared: Collection[str]) -> bool:
+    """Return whether anything but an administrator may start a unit, unless that is for the sake of a shared one."""
+    found = {unit}
+    new = {unit}
+    while new:
+        new = {starter for name in new for starter in starters.get(name, ())} - found
+        found |= new
+    is_automatic = not found <= starters.keys()
+    if unit.endswith(".mount"):
+        return is_automatic or _is_automatic_in_fstab(table.mount_point(unit))
+    return is_automatic and found.isdisjoint(shared)
+
+
+def _read_starters(units: Sequence[str]) -> dict[str, set[str]]:
+    """Return what starts each of these units, and each service or mount that leads to one.
+
+    Any other starter, such as a target or a timer, is not a key. If systemd does not answer, the boot starts them all.
+    """
+    starters: dict[str, set[str]] = {}
+    new = list(units)
     while new:
         words = ["systemctl", "show", f"--property=UnitFileState,{','.join(_STARTED_BY)}", "--", *new]
         try:
             shown = subprocess.run(words, capture_output=True, text=True, timeout=QUERY_S, check=True).stdout
-        except (OSError, subprocess.SubprocessError):
-            return True
-        rows = [line.partition("=") for line in shown.splitlines()]
-        new = {name for key, _, value in rows if key in _STARTED_BY for name in _names(value)} - found
-        found |= new
-        has_trigger = not all(name.endswith((".mount", ".service")) for name in new)
-        if has_trigger or not rows or ("UnitFileState", "=", "enabled") in rows:
-            return True
-    return False
+            blocks = dict(zip(new, shown.strip().split("\n\n"), strict=True))
+        except (OSError, subprocess.SubprocessError, ValueError):
+            blocks = dict.fromkeys(new, "")
+        for unit, block in blocks.items():
+            rows = [line.partition("=") for line in block.splitlines()]
+            starters[unit] = {name for key, _, value in rows if key in _STARTED_BY for name in _names(value)}
+            if not rows or ("UnitFileState", "=", "enabled") in rows:
+                starters[unit].add(_BOOT)
+        named = {name for unit in new for name in starters[unit]} - starters.keys()
+        new = sorted(name for name in named if name.endswith((".mount", ".service")))
+    return starters
 
 
 def _names(value: str) -> list[str]:

@@ -436,6 +436,8 @@ class Inventory:
         self._may_reload |= not is_stale
         for name, unit in _loaded_units(scopes):
             if not _is_guarded(name, unit):
+                # A boot reads the guard even if systemd refuses to now.
+                scopes[name].lacks_guard |= not self._reload_refused
                 scopes[name].problems.append(
                     f"the guard in {host_files.guard_path(unit.name)} has no effect: see systemctl cat {unit.name}"
                 )
@@ -586,6 +588,7 @@ class Inventory:
                 await in_thread(host_files.install_guard, unit, guard.text, guard.outlasting, essential=True)
             except OSError as error:
                 self._owes_writes = True
+                scopes[guard.service].lacks_guard = True
                 scopes[guard.service].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
             else:
                 installed.add(unit)

@@ -68,6 +68,8 @@ class Scope:
         self.conflicts: list[str] = []
         """Units that this service cannot do without, but that another one has, as error messages."""
         self.problems: list[str] = []
+        self.lacks_guard = False
+        """Whether one of `problems` is that a boot could start a unit."""
         self.caveats: list[Condition] = []
         self.has_former_members = False
         self.awaited: dict[str, str] = {}

@@ -48,9 +48,9 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_chec
                 rests_on_services = True
             if put_back.holds_definitions(places[-1]) and not _may_command(admitted):
                 if isinstance(step, Put):
-                    step = replace(step, data=put_back.content_for(state.tree, places[0], step.data))
+                    step = replace(step, data=put_back.content_for(state.tree, state.version, places[0], step.data))
                 elif isinstance(step, Rename):
-                    corrections.extend(put_back.corrections(state.tree, places[0], places[1], written))
+                    corrections.extend(put_back.corrections(state.tree, state.version, places[0], places[1], written))
                 rests_on_services |= isinstance(step, Put | Rename)
         if isinstance(step, Put):
             written[places[0]] = step.data

@@ -3,7 +3,7 @@
 A definition's file also holds the last move, restart, start or stop, and the runners obey whatever
 they find there. So the store replaces those fields when anything but a service operation writes the file.
 It also sets the revision, by which the runners tell whether all nodes have looked for the units (OWN-12),
-and marks new units and addresses as unchecked (OWN-44).
+marks new units and addresses as unchecked (OWN-44), and has new units and payloads wait for their guards (OWN-45).
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -15,6 +15,7 @@ from totemd.files.core.steps import Put
 from totemd.files.core.tree import Tree
 from totemd.ha.core.model.contradictions import awaits_vetting
 from totemd.ha.core.model.definitions import Definition, Policy, same_resources, validate_name
+from totemd.ha.core.model.guards import needs_guards, with_guard_wait
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import is_momentary
 from totemd.ownership.migration import Manner
@@ -75,8 +76,8 @@ def holds_definitions(place: Names) -> bool:
     return place[:-1] == _DEFINITIONS or place == _DEFINITIONS[: len(place)]
 
 
-def content_for(tree: Tree, place: Names, data: bytes) -> bytes:
-    """Return what to store instead of `data`. Whatever the runners would ignore stays as it is."""
+def content_for(tree: Tree, version: int, place: Names, data: bytes) -> bytes:
+    """Return what to store instead of `data` in a tree of this version. What the runners would ignore stays."""
     if place[:-1] != _DEFINITIONS:
         return data
     name = place[-1]
@@ -89,7 +90,8 @@ def content_for(tree: Tree, place: Names, data: bytes) -> bytes:
     owner = _stored(tree, OwnerRecord, f"{OWNERS}/{name}")
     policy = _stored(tree, Policy, POLICY) or Policy()
     harmless = without_commands(copy, current, owner, policy)
-    harmless = replace(harmless, revision=_revision(tree, name, copy, current, owner))
+    harmless = replace(harmless, revision=_revision(version, copy, current, owner))
+    harmless = with_guard_wait(current, harmless, owner)
     harmless = replace(harmless, is_unchecked=_is_unchecked(copy, current, owner))
     return data if harmless == copy else encode(harmless)
 
@@ -100,23 +102,17 @@ def _is_unchecked(copy: Definition, current: Definition | None, owner: OwnerReco
     return awaits_vetting(replace(copy, is_unchecked=True), owner)
 
 
-def _revision(tree: Tree, name: str, copy: Definition, current: Definition | None, owner: OwnerRecord | None) -> int:
-    """Return the revision in force, or for other resources one that no report and no owner record names."""
-    if current and same_resources(current.resources, copy.resources):
+def _revision(version: int, copy: Definition, current: Definition | None, owner: OwnerRecord | None) -> int:
+    """Return the revision in force, or for other resources one that no report and no owner record has reached."""
+    if current and same_resources(current.resources, copy.resources) and not needs_guards(current, copy, owner):
         return current.revision
-    # A file's version bounds the revisions that it had, even if it is damaged now.
-    used = [entry.version for directory in (DEFINITIONS, OWNERS) if (entry := tree.find(f"{directory}/{name}"))]
-    if not used:
-        return copy.revision
-    # Files from another cluster's backup can have higher ones.
-    if current:
-        used.append(current.revision)
-    if owner:
-        used.append(owner.examined)
-    return max(used) + 1
+    # Files from another cluster's backup can have revisions beyond the version.
+    return max(version, current.revision if current else 0, owner.examined if owner else 0) + 1
 
 
-def corrections(tree: Tree, source: Names, destination: Names, written: Mapping[Names, bytes]) -> Iterator[Put]:
+def corrections(
+    tree: Tree, version: int, source: Names, destination: Names, written: Mapping[Names, bytes]
+) -> Iterator[Put]:
     """Yield the steps that must follow a rename. `written` has the files that its transaction has put so far."""
     assert holds_definitions(destination)
     files = {}
@@ -129,7 +125,7 @@ def corrections(tree: Tree, source: Names, destination: Names, written: Mapping[
     for names, data in {**files, **written}.items():
         if names[: len(source)] == source:
             place = (*destination, *names[len(source) :])
-            content = content_for(tree, place, data)
+            content = content_for(tree, version, place, data)
             if content != data:
                 yield Put("/" + "/".join(place), content)
 

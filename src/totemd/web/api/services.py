@@ -53,6 +53,7 @@ _INTERNAL: Final = frozenset(
         "discarded_runs",
         "stopped_for_handover",
         "is_unchecked",
+        "guards_since",
     }
 )
 _CHANGED_ELSEWHERE: Final = {

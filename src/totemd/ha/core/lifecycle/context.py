@@ -69,6 +69,8 @@ class Context:
         """Whether the definition has been deleted. The service is then stopped and released."""
         self.placement = placement
         """Whether the service should run here."""
+        self.nodes: tuple[NodeId, ...] = (self.nodeid,)
+        """All nodes of the cluster, as the daemon has last named them."""
 
         self.ownership = Ownership(process.me, write, process.next_tenure)
         """Whether it may run here."""
@@ -177,10 +179,16 @@ class Context:
         return self.examination.complete and self.succession.is_over
 
     @property
+    def awaits_guards(self) -> bool:
+        """Whether a node may still start the service's new units or payloads at its boot (OWN-45)."""
+        return bool(self.placement.sightings.unguarded(self.nodes))
+
+    @property
     def is_stopped_elsewhere(self) -> bool:
-        """Whether a start here would add no copy to those that other nodes may have (OWN-12, OWN-33)."""
-        # A restart in place adds none.
-        is_in_doubt = self.placement.sightings.unobserved and not self.copy.has_started
+        """Whether a start here would add no copy to those that other nodes may have (OWN-12, OWN-33, OWN-45)."""
+        # An adoption adds none, nor does a restart in place.
+        lacks_guards = self.awaits_guards and self.state not in FOREIGN
+        is_in_doubt = (self.placement.sightings.unobserved or lacks_guards) and not self.copy.has_started
         return self.is_examined and not self.placement.sightings.strays and not is_in_doubt
 
     @property
@@ -188,7 +196,7 @@ class Context:
         """Whether a move would only end the service, because no other node would take it (OWN-33)."""
         if self.placement.sightings.strays:
             return self.state in SUPERVISED
-        return bool(self.placement.sightings.unobserved) and self.copy.has_started
+        return bool(self.placement.sightings.unobserved or self.awaits_guards) and self.copy.has_started
 
     # Migrations and maintenance
 

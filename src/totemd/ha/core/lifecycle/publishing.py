@@ -98,7 +98,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         last.followed_by(me, terms, reason[:REASON_LENGTH_MAX]),
         state=state.value,
         request=request,
-        examined=context.definition.revision if context.is_examined else last.examined,
+        examined=context.definition.revision if context.is_examined and not context.awaits_guards else last.examined,
         boot_id=context.process.boot_id,
         blame=blame.as_owner(context),
         escapes=proof is Proof.ADMINISTRATOR,

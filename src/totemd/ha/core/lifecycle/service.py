@@ -224,6 +224,8 @@ class Service:
         """Begin a step: account for what has happened, so that `fitness` is current."""
         context = self._context
         context.timer.begin(now)
+        if situation.lease.members:
+            context.nodes = (*situation.lease.listed, *situation.lease.members)
         self._observe_copy()
         context.departure.review(situation, context.placement)
         context.followed.update(context.workload.check_result)

@@ -300,6 +300,8 @@ class Definition:
     """Whether `service apply` has stopped it only to pass one of its parts on, and has yet to start it again."""
     is_unchecked: bool = False
     """Whether its units or addresses have arrived as a file, so that no command has asked the nodes (OWN-44)."""
+    guards_since: int = 0
+    """The revision that last gave it a unit or payload, for which all nodes need a guard (OWN-45); 0 if none."""
 
     @property
     def named_payloads(self) -> tuple[PayloadName, ...]:
@@ -387,6 +389,12 @@ class Definition:
         with suppress(ValueError):
             if (host := str(ip_address(urlsplit(self.follow).hostname or ""))) in self.resources.exclusive:
                 raise InvalidDocument(ASKS_ITSELF.format(address=host))
+
+
+def payloads_beyond(definition: Definition, other: Definition) -> list[PayloadName]:
+    """Return the payloads that `definition` names, except those that `other` names whole."""
+    others = other.named_payloads
+    return [payload for payload in definition.named_payloads if not any(one.covers(payload) for one in others)]
 
 
 @record

@@ -85,5 +85,5 @@ def kind_of(warning: str) -> str:
 
 def is_momentary(warning: str) -> bool:
     """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
-    kinds = UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK, ADDRESS_TAKEN
+    kinds = UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK, ADDRESS_TAKEN, NO_GUARD
     return kind_of(warning) in kinds

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.guards import awaits_guards, risk_id, shows_guards
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.signals import Signal, Signals
 from totemd.ha.core.model.snapshot import Snapshot
@@ -17,6 +18,12 @@ class Sightings:
     def __init__(
         self, snapshot: Snapshot, present: Mapping[str, NodeId], name: str, definition: Definition, announced: Signals
     ) -> None:
+        self._definition = definition
+        self._guarded: set[NodeId] | None = None
+        """The nodes that have the guards, if a start waits for that. Here an absent node's last report counts too."""
+        if awaits_guards(definition, snapshot.owners.get(name)):
+            entries = snapshot.fitness.items()
+            self._guarded = {nodeid for nodeid, one in entries if shows_guards(one.get(name), definition)}
         self.reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
         """The reports that count, by node."""
         self.refused = {present[instance] for instance in announced.cannot_report if instance in present}
@@ -76,6 +83,13 @@ class Sightings:
     def is_leaving(self, nodeid: NodeId) -> bool:
         """Return whether the node's runner is giving up all its services."""
         return nodeid in self.reports and self.reports[nodeid].leaving
+
+    def unguarded(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+        """Return those of `nodes` that hold up the first start of new units or payloads (OWN-45)."""
+        if self._guarded is None:
+            return []
+        lacking = set(nodes) - self._guarded
+        return sorted(nodeid for nodeid in lacking if risk_id(nodeid) not in self._definition.acknowledged)
 
     def unexamined(self, members: Iterable[NodeId]) -> list[NodeId]:
         """Return those of `members` that have not reported on the current definition."""

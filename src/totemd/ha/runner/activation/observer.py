@@ -7,7 +7,7 @@ from typing import Final
 
 from totemd.ha.core.model.conditions import Condition, Effect, first, if_any
 from totemd.ha.core.model.observation import UNEXAMINED, Observation, combine, unseen
-from totemd.ha.core.model.warning_kinds import STALLED_DISK
+from totemd.ha.core.model.warning_kinds import NO_GUARD, STALLED_DISK
 from totemd.ha.runner import review
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
 from totemd.ha.runner.bus import SILENT
@@ -144,7 +144,7 @@ class Observer:
     def _bars(self) -> Iterator[Condition]:
         parts = self._parts
         for problem in parts.units.scope.problems:
-            yield from if_any("unit", problem, Effect.BARS)
+            yield from if_any(NO_GUARD if parts.units.scope.lacks_guard else "unit", problem, Effect.BARS)
         for conflict in parts.units.scope.conflicts:
             yield from if_any("unit-conflict", conflict, Effect.BARS)
         yield from if_any("address", parts.addresses.problem, Effect.BARS)

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
+from functools import partial
 from itertools import pairwise
 from random import Random
 
@@ -305,6 +306,8 @@ class DiskStep(Step):
         """A new host has the enabled units, and loses power as soon as its join has succeeded."""
         node = self.standby
         self._unguard(node, "totemctl cluster leave")
+        nodes = partial(self.cluster.shell, others(node)[0], "totemctl cluster nodes")
+        self.judge.wait("command failed", lambda: f"{node} is still listed" if node in nodes() else "")
         self.cluster.shell(node, "rm -f /etc/systemd/system/*.d/zz-totemd-hold.*; systemctl daemon-reload")
         # Its runner is slow to start, as on a busy host.
         delay = "/run/systemd/system/totemd-services.service.d/slow.conf"
