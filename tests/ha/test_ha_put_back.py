@@ -37,6 +37,7 @@ def state_with(files):
         state.tree.make_directory(path, next(versions), 0, Rights(0o755))
     for path, document in {"/saved/definitions/web": SAVED, **files}.items():
         state.tree.put(path, encode(document), next(versions), 0, Rights(0o644), if_version=0)
+    state.version = next(versions)
     return state
 
 
@@ -46,7 +47,7 @@ def admitted(state, steps, is_token=False):
 
 
 def stored(state, steps, is_token=False):
-    return replace(admitted(state, steps, is_token), revision=0, is_unchecked=False)
+    return replace(admitted(state, steps, is_token), revision=0, is_unchecked=False, guards_since=0)
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -67,7 +68,26 @@ def test_only_other_resources_get_a_new_revision(way):
     damaged = state_with({PATH: Policy()})
     assert admitted(damaged, WAYS[way]).revision > damaged.tree.find(PATH).version
     assert admitted(state_with({PATH: replace(SETTINGS, revision=7)}), WAYS[way]).revision == 7
-    assert admitted(state_with({}), WAYS[way]).revision == SAVED.revision
+    empty = state_with({})
+    assert admitted(empty, WAYS[way]).revision > empty.version
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_new_units_wait_for_their_guards_whatever_was_accepted_before(way):
+    """OWN-45."""
+    waiting = replace(SETTINGS, revision=7, guards_since=5, acknowledged=("no-guard:2", "no-guard:3"))
+    for files in ({}, {PATH: replace(waiting, resources=Resources(("b.service",)))}):
+        new = admitted(state_with(files), WAYS[way])
+        assert (new.guards_since, new.acknowledged) == (new.revision, ("frozen:a",))
+    kept = admitted(state_with({PATH: waiting}), WAYS[way])
+    assert (kept.guards_since, kept.acknowledged) == (5, ("frozen:a", "no-guard:2", "no-guard:3"))
+
+
+def test_a_new_payload_waits_for_its_guards_whatever_the_file_says():
+    state = state_with({PATH: replace(SETTINGS, revision=7, guards_since=5)})
+    copy = replace(SETTINGS, payloads=("docker:a",), revision=7, guards_since=1, acknowledged=("no-guard:3",))
+    new = admitted(state, [Put(PATH, encode(copy))])
+    assert (new.guards_since, new.revision, new.acknowledged) == (state.version + 1, state.version + 1, ())
 
 
 @pytest.mark.parametrize("way", WAYS)

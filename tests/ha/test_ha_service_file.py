@@ -48,6 +48,7 @@ class Cluster:
         self.inquiries = []
         self.objections = ()
         self.objections_beside = ()
+        self.silent = set()
 
     def define(self, name, on=0, **values):
         definition = with_values(BLANK, {"units": (f"{name}.service",), **values})
@@ -95,7 +96,7 @@ class Cluster:
 
     def _ask(self, view, inquiries):
         self.inquiries += inquiries
-        return {inquiry.name: dict.fromkeys(NAMES, self._assess(inquiry)) for inquiry in inquiries}
+        return {inquiry.name: dict.fromkeys(NAMES.keys() - self.silent, self._assess(inquiry)) for inquiry in inquiries}
 
     def _assess(self, inquiry):
         units = [ManagedUnit(unit, disk=unit.startswith("sd")) for unit in inquiry.definition.resources.units]
@@ -449,3 +450,25 @@ def test_no_restart_of_a_service_that_would_wait_for_a_stopped_one(cluster):
     cluster.define("web", on=1)
     cluster.define("disk", started=False)
     cluster.refuses(f'{WEB}shared = "x"\nafter = "db"\n{DB}after = "disk"', "without disk, which is stopped")
+
+
+def test_new_units_need_an_answer_or_an_acceptance_for_each_node(cluster):
+    """OWN-45."""
+    cluster.define("db")
+    cluster.silent = {2, 3}
+    both = "--acknowledge no-guard:2 --acknowledge no-guard:3"
+    for options in ({}, {"force": True}, {"dry_run": True}):
+        cluster.refuses(WEB + DB, f"service web: .*{both}", **options)
+    cluster.refuses(WEB, "and add --acknowledge no-guard:3", acknowledged=("no-guard:2",))
+    cluster.apply(WEB + DB + 'allow = "hake"', acknowledged=("no-guard:2", "no-guard:3"))
+    web, db = cluster.definitions["web"], cluster.definitions["db"]
+    assert (web.guards_since, web.acknowledged) == (web.revision, ("no-guard:2", "no-guard:3"))
+    assert (db.guards_since, db.acknowledged) == (0, ())
+
+    more = '[service.web]\nunit = ["web", "more"]\n'
+    cluster.refuses(more, both)
+    cluster.silent = {3}
+    cluster.apply(more, acknowledged=("no-guard:3",))
+    assert cluster.definitions["web"].acknowledged == ("no-guard:3",)
+    assert cluster.definitions["web"].guards_since > web.revision
+    assert cluster.apply(WEB + '[service.ip]\naddress = "192.0.2.1/24"').keys() == {"web", "ip"}

@@ -1536,6 +1536,14 @@ MUTATIONS = (
         "unseen-copy",
     ),
     _ownership(
+        "a first start does not wait for an absent node's guard (OWN-45)",
+        Context.is_stopped_elsewhere,
+        " or lacks_guards",
+        "",
+        "absent-node",
+        "guards come first",
+    ),
+    _ownership(
         "a stop that is stuck is awaited for good (OWN-39)",
         StopWait.step,
         "context.copy.kill_at(until)",

@@ -7,6 +7,7 @@ from math import inf
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -15,6 +16,7 @@ from totemd.admin.inviter import JoinFailed
 from totemd.cli import ctl
 from totemd.cli.cluster import join as cluster_join
 from totemd.cli.cluster.files import NodeFiles
+from totemd.client.errors import Refused
 from totemd.managed.join.joiner import Finish, Joiner, Send, Store
 from totemd.managed.join.messages import Report, Reservation
 from totemd.presentation.terminal.command import CommandError
@@ -192,6 +194,35 @@ def test_join_warns_that_a_running_daemon_still_becomes_a_member(tmp_path, monke
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 130
     assert "will finish joining the cluster. To undo, run totemctl cluster leave" in capsys.readouterr().err
+
+
+def test_a_join_is_unfinished_until_the_host_has_its_guards(tmp_path, monkeypatch, capsys):
+    ticket = World().issue()
+    files = files_in(tmp_path, str(tmp_path / "k"))
+    files.begin_joining(identity(2), ticket.cluster)
+    session = MagicMock()
+    session.__enter__.return_value = session
+    unguarded_on = session.services.view.return_value.unguarded_on
+    monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, ticket.cluster))
+    monkeypatch.setattr(cluster_join, "_wait_until_counted", lambda *_: None)
+    monkeypatch.setattr(cluster_join, "expects_runner", lambda socket: True)
+    monkeypatch.setattr(cluster_join.replica_setup, "is_switched_on", lambda: True)
+    monkeypatch.setattr(cluster_join, "local_session", lambda arguments: session)
+    monkeypatch.setattr(cluster_join, "GUARDS_MIN_S", 0)
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    words = ["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]
+
+    unguarded_on.return_value = ["db", "web"]
+    assert ctl.main([*words, "--timeout", "0.01"]) == 1
+    assert "totemd-services has not guarded db, web" in capsys.readouterr().err
+    assert files.has_begun(ticket.cluster)
+
+    # A replica that has yet to catch up shows no service.
+    session.store.barrier.side_effect = [Refused("no_quorum", "catching up"), None, None]
+    unguarded_on.side_effect = [["db"], []]
+    assert ctl.main(words) == 0
+    unguarded_on.assert_called_with(2)
+    assert not files.has_begun(ticket.cluster)
 
 
 def test_join_stops_waiting_once_the_cluster_has_dropped_the_node(tmp_path, monkeypatch, capsys):

@@ -215,6 +215,7 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "service_start": (False, 2),
     "service_stop": (False, 1),
     "service_remove": (False, 1),
+    "service_guards": (False, 0),
     "service_delete": (False, 1),
     "service_takeover": (False, 1),
     "service_erase": (False, 1),

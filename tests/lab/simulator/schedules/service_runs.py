@@ -392,6 +392,7 @@ class ServiceRun:
         """
         random, calm_s = self._random, self._base.calm_s
         count = random.randint(1, 2)
+        self._add("service_guards", 0)
         if random.random() < 0.1:
             self._add("unit_escapes", self._owner)
         for number in range(count):

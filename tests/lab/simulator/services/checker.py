@@ -1,6 +1,7 @@
 """The simulator's checks of highly available services.
 
 - A service never runs on two nodes at once.
+- A new unit starts only after every host has its guard, or its risk was accepted.
 - Each new owner of a service has a higher fencing token than the previous owner.
 - A service is not stopped because of a fault on another host.
 - A node is not fenced after it has released its services.
@@ -160,6 +161,13 @@ class OwnerChecker:
             known.discard((name, nodeid))
         if sim.now < self.steady_until:
             sim.violated("bystanders stop no service", "OWN-2", f"{text}, which had no fault")
+
+    def check_guards(self, nodeid: NodeId, name: str, safe: set[NodeId]) -> None:
+        """Check a start that is about to happen. `safe` are the hosts with a guard or an accepted risk."""
+        lacking = self._sim.hosts.keys() - safe
+        if lacking and (name, nodeid) not in self._active:
+            text = f"service {name} started on node {nodeid}, although nodes {sorted(lacking)} have no guard"
+            self._sim.violated("guards come first", "OWN-45", text)
 
     def expect_no_foreign_copy(self) -> None:
         """Check that, in the end, no copy that another supervisor has started is left beside an owner's."""

@@ -5,6 +5,8 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     service_add S GRACE STOP WATCHDOG NODE FAILBACK
                                    add or replace S, with a grace period, stop timeout and watchdog timeout in
                                    seconds; NODE is the preferred node, and FAILBACK is 1 (on) or 0 (off)
+    service_guards                 from now on, new units wait for all nodes' guards, as they did not in release 0.6;
+                                   service_add accepts the risk of the first node that is down, and of no other
     service_start S NODE           start S, and move it to NODE unless that is 0
     service_stop S                 stop S
     service_restart S              restart S on its node
@@ -134,9 +136,16 @@ class ServiceCluster:
         self._tick()
 
     def _changed(self, nodeid: NodeId, name: str, token: int) -> None:
+        if token > 0:
+            for unit in self._runners[nodeid].workloads[name].resources.units:
+                guarded = {other for other, systemd in self._hosts.items() if unit in systemd.guards}
+                self.checker.check_guards(nodeid, name, guarded | self._admin.accepted.get(unit, set(self._hosts)))
         self.checker.changed(nodeid, name, token)
         if not token:
             self.guests.unit_ended(nodeid, name)
+
+    def _down(self) -> list[NodeId]:
+        return [nodeid for nodeid, life in sorted(self._lives.items()) if not life.alive]
 
     def _answers(self, nodeid: NodeId) -> bool:
         runner = self._runners.get(nodeid)
@@ -233,6 +242,8 @@ class ServiceCluster:
             self.checker.disks.update(self._hosts)
         if action.verb in _COMMANDS:
             _COMMANDS[action.verb](self._admin, f"s{first:.0f}", *rest)
+        elif action.verb == "service_guards":
+            self._admin.find_down = self._down
         elif action.verb == "service_policy":
             self._admin.set_policy(first, *rest)
         elif action.verb == "fence_device":
@@ -370,6 +381,7 @@ class ServiceCluster:
             admin.set_policy(0, 0)
             for name in snapshot.definitions:
                 admin.start(name)
+                admin.accept(name, self._down())
             for name, found in snapshot.owners.items():
                 if found.owner.instance and found.terms.mode != AUTOMATIC and not self._lives[found.owner.nodeid].alive:
                     sim.hosts[found.owner.nodeid].is_on = False

@@ -12,6 +12,7 @@ from totemd.documents import encode
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Step
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Fencing, Resources
+from totemd.ha.core.model.guards import risk_id, with_guard_wait
 from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, ROOT
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ids import NodeId
@@ -52,6 +53,10 @@ class Administrator:
         self.adopters: dict[str, NodeId] = {}
         """The node that is to adopt a service when it is first added, by name."""
         """Whether the nodes tell `service add` that the units have a disk."""
+        self.find_down: Callable[[], list[NodeId]] | None = None
+        """Returns the nodes that are down. Without it, definitions are written as by release 0.6."""
+        self.accepted: dict[str, set[NodeId]] = {}
+        """For each unit that has to wait for guards, the nodes whose risk was accepted."""
         self.pending = 0
         """The number of unfinished commands."""
 
@@ -83,12 +88,34 @@ class Administrator:
 
         def plan(snapshot: Snapshot) -> list[Step]:
             old = snapshot.definitions.get(name, new)
-            put = _put(snapshot, f"{DEFINITIONS}/{name}", replace(new, revision=old.revision + 1, request=old.request))
+            stored = replace(new, revision=old.revision + 1, request=old.request)
+            put = _put(snapshot, f"{DEFINITIONS}/{name}", self._with_guard_wait(snapshot, name, stored))
             if new.adopt and name not in snapshot.owners:
                 put += _put(snapshot, f"{OWNERS}/{name}", reservation(new.adopt, terms))
             return [*(MakeDirectory(path, may_exist=True) for path in (ROOT, DEFINITIONS, OWNERS, NODES)), *put]
 
         self._change(plan)
+
+    def _with_guard_wait(self, snapshot: Snapshot, name: str, new: Definition) -> Definition:
+        if self.find_down is None:
+            return new
+        old = snapshot.definitions.get(name)
+        accepted = self.find_down()[:1]
+        self.accepted.setdefault(new.resources.units[0], set()).update(accepted)
+        revision = max(snapshot.versions.values(), default=0) + 1
+        new = replace(new, revision=revision, acknowledged=old.acknowledged if old else ())
+        return with_guard_wait(old, new, snapshot.owners.get(name), map(risk_id, accepted))
+
+    def accept(self, name: str, nodes: list[NodeId]) -> None:
+        """Accept that these nodes have no guards for a service."""
+
+        def edit(old: Definition) -> Definition:
+            for unit in self.accepted.keys() & old.resources.units:
+                self.accepted[unit].update(nodes)
+            return replace(old, acknowledged=tuple(sorted({*old.acknowledged, *map(risk_id, nodes)})))
+
+        if nodes and self.find_down:
+            self._edit(name, edit)
 
     def _edit(self, name: str, edit: Callable[[Definition], Definition]) -> None:
         def plan(snapshot: Snapshot) -> list[Step]:

@@ -60,6 +60,8 @@ class Systemd:
         self._changed = changed
         self._reset = reset
         self.units: dict[str, Units] = {}
+        self.guards: set[str] = set()
+        """The units that a boot does not start, because they have a guard, or the hold that has replaced it."""
         self.stop_s = JOB_S
         self.has_disk = False
         self.has_guest = False
@@ -221,6 +223,7 @@ class SimulatedWorkload:
     def _examine_standby(self) -> None:
         if self.state not in (State.UNKNOWN, State.STOPPED):
             return
+        self._systemd.guards.update(self.resources.units)
         # What a runner has started is on record, whatever a look shows.
         is_hidden = self._is_blind and self._units.token == UNMANAGED
         self.state = State.STRAY if self._units.token and not is_hidden else State.STOPPED
