@@ -153,8 +153,26 @@ def test_silent_nodes_are_named(site, monkeypatch):
     site.tope.faults.add("mute")
     monkeypatch.setattr(inquiry, "ANSWER_S", 0.01)
     error = site.ctl("service add db --unit db --allow ling,tope", 1).err
-    assert "not checked on ling: totemd-services is not running" in error
+    assert "ling: totemd-services is not running" in error
     assert "tope: its totemd-services did not answer in time" in error
+
+
+def test_new_units_are_refused_while_a_node_is_absent_unless_its_risk_is_accepted_each_time(site):
+    """OWN-45."""
+    site.changes(ADD)
+    site.ling.halt()
+    site.wait_for("totemd-services is not running")
+    before = stored(site)
+    more = "service set web --unit nginx --unit more --no-wait"
+    for line in ("service add db --unit db --allow hake", f"{more} --force", f"{more} --acknowledge no-guard:3"):
+        assert "add --acknowledge no-guard:2" in site.ctl(line, 1).err
+    assert "add --acknowledge no-guard:2" in site.ctl("service rename web www", 1).err
+    assert "KIND:SUBJECT" in site.ctl(f"{more} --acknowledge ling", 1).err
+    assert stored(site) == before
+    assert site.changes("service set web --allow hake,ling")
+    assert site.changes(f"{more} --acknowledge no-guard:2")
+    assert stored(site).acknowledged == ("no-guard:2",)
+    site.ctl("service set web --unit other", 1)
 
 
 def test_a_name_that_signals_cannot_tell_from_another_is_refused(site):
