@@ -194,6 +194,8 @@ def test_a_renamed_service_waits_for_the_takeover_of_its_former_name(site):
     site.ctl("service takeover web", 1)
     assert not site.active()
     assert site.changes("service takeover web --yes")
+    site.wait_for("totemctl service acknowledge shop no-guard:1`")
+    assert site.changes("service acknowledge shop no-guard:1")
     site.wait_for('"running"')
 
 

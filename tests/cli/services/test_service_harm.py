@@ -244,8 +244,9 @@ def test_a_unit_that_leaves_a_service_gets_the_warning_of_a_removal(site):
     warnings = json.loads(site.ctl("service set web --unit nginx --unit ruby --json").out)["warnings"]
     (warning,) = (text for text in warnings if "php.service" in text)
     assert "nginx" not in warning
-    site.ctl("service stop web")
-    assert site.ctl("service remove web").out.splitlines()[-1] in warning
+    advice = "To run them by hand, on one node: rm -f /etc/systemd/system/*.d/zz-totemd-hold.web.conf; systemctl start"
+    assert warning.endswith(f"{advice} php.service")
+    assert site.ctl("service remove web").out.endswith(f"{advice} nginx.service ruby.service\n")
 
 
 FILE = """

@@ -152,7 +152,7 @@ def test_a_poweroff_waits_only_for_the_job_in_the_directory(cluster, host):
     ],
 )
 def test_a_released_disk_is_not_mounted_until_the_administrator_allows_it(host, enable, release):
-    undo = re.search(r"rm -f .*", sh(host, f"{enable}; {release}"))[0]
+    undo = re.search(r"rm -f \S+\.conf", sh(host, f"{enable}; {release}"))[0]
     eventually(host, lambda: host.run("sh", "-c", DROP_INS)[0] != 0)
     sh(host, f"systemctl disable {MOUNT} db; : >/etc/fstab; systemctl daemon-reload; systemctl start {ALL}")
     assert {host.property(unit, "ActiveState") for unit in PARTS} == {"inactive"}
