@@ -278,7 +278,9 @@ def test_a_service_that_no_allowed_node_can_run_stops(cluster, problem, line):
     answers = {1: Assessment(problem="not installed"), 2: Assessment(problem=problem)}
     cluster._ask = lambda _, inquiries: {inquiry.name: answers for inquiry in inquiries}
     cluster.define("web", on=1)
-    assert cluster.apply(f'[service.web]\nunit = "wbe"\n{line}', force=True) == {"web": "stop"}
+    assert cluster.apply(f'[service.web]\nunit = "wbe"\n{line}', force=True, acknowledged=("no-guard:3",)) == {
+        "web": "stop"
+    }
 
 
 @pytest.mark.parametrize(

@@ -54,6 +54,7 @@ def test_each_mutation_is_found_by_a_known_property() -> None:
     names |= {"reads are committed", "reads are current", "leased files vanish"}
     names |= {"one owner", "fencing tokens rise", "bystanders stop no service", "a service fails over"}
     names |= {"a shutdown is clean", "only owners are fenced", "a service costs one host", "every wait ends"}
+    names |= {"guards come first"}
     names |= {"one guest", "memory meets its disk", "a guest keeps its memory", "no receiver is left"}
     names |= {"one holder", "one node continues", "release after catching up", "the vote is released"}
     names |= {"the files are writable", "a clone is refused", "removal is final", "recovery succeeds"}

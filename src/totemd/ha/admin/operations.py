@@ -41,8 +41,8 @@ from totemd.ha.admin.requests import (
 )
 from totemd.ha.admin.routes import routes_after_drain
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition, Policy
-from totemd.ha.core.model.migrations import former_ids
 from totemd.ha.core.model.guards import risk_id
+from totemd.ha.core.model.migrations import former_ids
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.model.warning_kinds import (
     ADDRESS_TAKEN,

@@ -7,7 +7,7 @@ from totemd.ha.admin.judgement import has_run
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.settings import has_new_check, has_new_followed_check, keeps_running, same_parts
 from totemd.ha.core.local.check_times import detection_s, short_startup_s
-from totemd.ha.core.model.definitions import Definition, payloads_beyond
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of

@@ -306,8 +306,8 @@ class DiskStep(Step):
         """A new host has the enabled units, and loses power as soon as its join has succeeded."""
         node = self.standby
         self._unguard(node, "totemctl cluster leave")
-        nodes = partial(self.cluster.shell, others(node)[0], "totemctl cluster nodes --all")
-        self.judge.wait("command failed", lambda: f"{node} is still listed" if node in nodes() else "")
+        names = partial(self.cluster.shell, others(node)[0], "totemctl cmap list nodelist.")
+        self.judge.wait("command failed", lambda: f"{node} is still listed" if node in names() else "")
         self.cluster.shell(node, "rm -f /etc/systemd/system/*.d/zz-totemd-hold.*; systemctl daemon-reload")
         # Its runner is slow to start, as on a busy host.
         delay = "/run/systemd/system/totemd-services.service.d/slow.conf"
