@@ -17,14 +17,17 @@ from unit_models import make_unit
 
 from totemd.ha import host_files
 from totemd.ha.agents import resource as agents
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR
 from totemd.ha.core.model.payload_names import PayloadName, parse_valid
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.scope import Member, Role, Scope
+from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.supervisors import engines, guards, migrations, podman_store, uses, watch
 from totemd.ha.runner.unit_group import UnitGroup
+from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ownership.rules import Contender, OwnerRecord, Terms, UnitPayload
 
 UNIT = "app.service"
@@ -259,6 +262,17 @@ def test_only_the_unit_whose_own_process_uses_an_engine_is_noticed(host, words, 
     assert not examine(supervised)
 
 
+def test_the_workload_tells_of_an_engine_while_its_unit_is_still_starting(monkeypatch):
+    facilities = Mock(scheduler=Scheduler(None, print))
+    workload = SystemdWorkload("app", Definition(Resources((UNIT,))), facilities, None)
+    units = workload._parts.units
+    units.follow(scope_with(unit_of("manage start")))
+    monkeypatch.setattr(uses, "observed_uses", lambda _: {UNIT: uses.Use("has connected to docker")})
+    examine(units.supervised)
+    assert [unit.may_return for unit in workload.units] == [True]
+    facilities.changed.assert_called_with("app")
+
+
 def test_processes_are_watched_closely_only_around_a_start_and_only_beside_an_engine(host, monkeypatch):
     supervised = host.manage(unit_of("sleep infinity"))
     assert supervised.pause_s() < 0.5
@@ -324,6 +338,17 @@ def test_a_confirmation_keeps_its_guard_and_a_suspect_gets_none(host):
     (text,) = examine(supervised).values()
     assert text.startswith("may have started docker:other")
     assert text.endswith("--payload docker:web")
+
+
+def test_a_confirmation_is_guarded_until_the_setting_arrives_even_if_the_record_drops_it_first(host):
+    supervised = host.manage(unit_of("docker start web"), payloads=(UnitPayload(UNIT, "docker:web", True),))
+    supervised.recall(OwnerRecord(Contender(), Terms()), is_here=False)
+    assert not examine(supervised)
+    assert claims() == {UNIT: ["docker:web"]}
+    supervised.name([PayloadName.parse("docker:web")])
+    supervised.name(())
+    examine(supervised)
+    assert not claims()
 
 
 def test_the_claims_of_all_services_are_converted_before_the_script_is_replaced(host):

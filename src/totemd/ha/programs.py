@@ -11,7 +11,6 @@ from threading import Event
 from typing import BinaryIO, Final, NamedTuple
 
 from totemd.errors import OperatorError
-from totemd.ha.accounts import Account
 from totemd.host.portability import anonymous_file, stop_growth
 from totemd.host.shortage.failures import lacking
 
@@ -69,16 +68,11 @@ def run(
     *,
     text_in: str = "",
     stop: Event | None = None,
-    directory: str | None = None,
-    account: Account | None = None,
 ) -> Outcome:
     """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError.
 
     The program gets SIGTERM once `stop` is set.
     """
-    credentials = account.resolve() if account and account != Account() else None
-    if credentials and credentials.home:
-        environment = {"HOME": credentials.home, **(environment or {})}
     with _capture() as output, _capture() as errors, _capture() as given:
         os.pwrite(given.fileno(), text_in.encode(), 0)
         try:
@@ -89,10 +83,6 @@ def run(
                 stderr=errors,
                 env={**_ENVIRONMENT, **(environment or {})},
                 process_group=0,
-                cwd=directory,
-                user=credentials.uid if credentials else None,
-                group=credentials.gid if credentials else None,
-                extra_groups=credentials.groups if credentials else None,
             )
         except OSError as error:
             if lacking(error):

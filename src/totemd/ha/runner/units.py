@@ -152,7 +152,7 @@ class Unit:
         user = "" if properties.get("DynamicUser") else properties.get("User", "")
         self.user: str = "" if user.isdecimal() else user
         account_user = "" if self.is_root else properties["User"]
-        self.account = Account(account_user, properties.get("Group", ""), names("SupplementaryGroups"))
+        self.account = Account(account_user, properties.get("Group", ""))
         self.handover: str | None = None
         """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
         self.engine_lines: tuple[str, ...] = ()

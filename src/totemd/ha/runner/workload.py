@@ -71,6 +71,7 @@ class SystemdWorkload:
         self._observer = observer
         self._vetting = Vetting(self, parts, self._vetted)
         self._name_payloads()
+        parts.units.supervised.notify(self._engine_noticed)
         self.guests = observer.guests
         self.exposed = observer.exposed
         self._stopper = Stopper(parts.presence, parts.systemd, observer.mounts, host.kill, parts.log)
@@ -309,6 +310,10 @@ class SystemdWorkload:
 
     def _name_payloads(self) -> None:
         self._parts.units.supervised.name(() if self.is_withheld else self.definition.named_payloads)
+
+    def _engine_noticed(self) -> None:
+        self.units = tuple(self._parts.units.managed())
+        self._changed()
 
     def _vetted(self) -> None:
         self._name_payloads()

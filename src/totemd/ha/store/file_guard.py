@@ -159,7 +159,7 @@ def _is_due(tree: Tree, step: Put | Remove, names: Names, *, is_token: bool) -> 
 
 
 def _is_bequest(step: Put) -> bool:
-    """Return whether `step` creates a record as a restore or a handover does. It lets nobody run the service."""
+    """Return whether `step` creates a record as a restore or 0.6's `service apply` does. It lets nobody run."""
     new = _record(step.data)
     if new is None or step.if_version != 0 or step.lock or _exposes(step.rights.owner, step.rights.mode):
         return False

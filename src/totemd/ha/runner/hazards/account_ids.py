@@ -35,7 +35,7 @@ def _ids_of(unit: Unit, main_pid: int) -> Iterator[AccountId]:
             process = os.stat(f"/proc/{main_pid}")
             uid, gid = process.st_uid, process.st_gid
         else:
-            uid, gid, *_ = unit.account.resolve()
+            uid, gid = unit.account.resolve()
         if uid:
             yield AccountId(unit.name, _setting(unit), "user", pwd.getpwuid(uid).pw_name, uid)
         if gid and not unit.account.group.isdecimal():

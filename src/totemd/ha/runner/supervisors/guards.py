@@ -81,7 +81,7 @@ def _claims_at(_stamp: object) -> Mapping[str, frozenset[PayloadName]]:
     with suppress(FileNotFoundError):
         for file in host_files.CLAIMS.iterdir():
             if not file.name.startswith("."):
-                claims[file.name] = frozenset(parse_valid(map(migrations.name_in, file.read_text().splitlines())))
+                claims[file.name] = frozenset(parse_valid(map(migrations.name_in, text_of(file).splitlines())))
     return claims
 
 

@@ -124,7 +124,7 @@ def read(unit: Unit) -> Reading:
         names = [f"{kind}:{values.get('name', resource.name)}"]
     elif kind == "VirtualDomain" and values.get("hypervisor", "") in ("", "qemu:///system"):
         # A missing file may be on the service's disk, and must not cost an earlier claim.
-        text = re.sub(r"(?s)<!--.*?-->", "", Path(values.get("config", "")).read_text())
+        text = re.sub(r"(?s)<!--.*?-->", "", Path(values.get("config", "")).read_text(errors="replace"))
         names = [f"libvirt:{name}" for name in re.findall(r"<name>([^<]+)</name>", text)[:1]]
     elif kind not in ("VirtualDomain", "docker-compose"):
         return Reading()

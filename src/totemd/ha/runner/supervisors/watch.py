@@ -121,6 +121,7 @@ class Supervised(ServiceSource):
     def __init__(self, is_up: Callable[[str], bool], changed: Callable[[], object]) -> None:
         self._is_up = is_up
         self._changed = changed
+        self._noticed: Callable[[], object] = lambda: None
         self._scope = Scope()
         self._setting: frozenset[PayloadName] = frozenset()
         self._confirmed: frozenset[PayloadName] = frozenset()
@@ -147,6 +148,10 @@ class Supervised(ServiceSource):
 
     # Input
 
+    def notify(self, noticed: Callable[[], object]) -> None:
+        """Call `noticed` as soon as a unit is seen to use an engine, which a start under way must not hold back."""
+        self._noticed = noticed
+
     def follow(self, scope: Scope) -> None:
         """Take the service's current scope."""
         self._scope = scope
@@ -157,12 +162,14 @@ class Supervised(ServiceSource):
         setting = frozenset(payloads)
         if setting != self._setting:
             self._setting = setting
+            self._confirmed = frozenset()
             self._arrange()
             self.restart()
 
     def recall(self, record: OwnerRecord, *, is_here: bool) -> bool:
         """Take the owner record, and whether its `pinned_to` is this node. Return whether that is news."""
-        confirmed = frozenset(confirmed_names(record))
+        # A record that has dropped them may arrive before the definition that has them.
+        confirmed = frozenset(() if self._setting else confirmed_names(record) or self._confirmed)
         use = Use("may have left a container or guest on this host", (*sorted(confirmed, key=str),))
         if suspects := ", ".join(map(str, suspected_names(record))):
             use = use._replace(evidence=f"may have started {suspects}")
@@ -255,8 +262,7 @@ class Supervised(ServiceSource):
         for name, use in (await self._in_thread(uses.observed_uses, self._unexplained())).items():
             if name in self._members:
                 self._members[name].seen = use
-                # The owner record must say so before the payload runs.
-                self._changed()
+                self._noticed()
 
     async def _renew(self) -> None:
         """Read the agents' parameters, and install the claims. Raises OSError."""
