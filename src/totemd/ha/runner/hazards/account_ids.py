@@ -69,11 +69,10 @@ def _order(account: AccountId) -> tuple[str, str, str, int]:
     return account.name, account.kind, account.unit, account.number
 
 
-def _takes_data_along(unit: Unit) -> bool:
-    """Return whether a unit brings a disk, or an export such as NFS's SERVER:/PATH. An agent shows that as it runs."""
-    if unit.payload is Payload.FOREIGN:
-        return any(block_devices.mount_points([unit.name]))
-    return unit.is_disk or (unit.kind == "mount" and ":/" in unit.source)
+def _takes_data_along(units: Collection[Unit]) -> bool:
+    """An agent shows only as it runs whether it mounts something. Raises OSError."""
+    agents = [unit.name for unit in units if unit.payload is Payload.FOREIGN]
+    return any(unit.shares_storage for unit in units) or any(block_devices.mount_points(agents))
 
 
 class AccountIds(ServiceSource):
@@ -81,7 +80,8 @@ class AccountIds(ServiceSource):
     awaited_s = 10.0
 
     def concerns(self, service: Watched) -> bool:
-        return any(one.unit.is_disk or block_devices.may_mount(name) for name, one in service.scope.members.items())
+        units = (member.unit for member in service.scope.members.values())
+        return any(unit.shares_storage or unit.payload is Payload.FOREIGN for unit in units)
 
     async def examine(self, service: Watched) -> list[Condition]:
         members = [member.unit for member in service.scope.members.values()]
@@ -91,7 +91,7 @@ class AccountIds(ServiceSource):
         reported = {account for exposure in exposures for account in exposure.account_ids}
         known = [one for one in reported if one.unit in units and one.setting == _setting(units[one.unit])]
         running = {}
-        is_writing = service.state is State.RUNNING and await self.in_thread(any, map(_takes_data_along, members))
+        is_writing = service.state is State.RUNNING and await self.in_thread(_takes_data_along, members)
         for unit in units.values() if is_writing else ():
             # A server such as PostgreSQL changes its user by itself.
             is_asked = unit.is_root and not unit.is_template
