@@ -307,6 +307,7 @@ release_guards() {
     for order in "$unit_settings"/totemd-services-shutdown.service.d/*.totemd.conf; do
         [ ! -e "$order" ] || delete_drop_in "$order"
     done
+    rm -f "$unit_settings"/totemd-gate-*.service
     [ -n "$(guarded_units)" ] || return 0
     for held in $(services_to_hold); do
         hold_service "$held"

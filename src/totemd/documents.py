@@ -25,6 +25,7 @@ _REMEMBERED_LENGTH_MAX: Final = 1000
 
 _OMITTED_IF_DEFAULT: Final = (
     "account_ids",
+    "awaits_job",
     "blame",
     "discarded_runs",
     "disks_to_fence",

@@ -1,165 +1,523 @@
-"""The last run and result of a timer's job, from what systemd shows and from other nodes' reports."""
+"""Two hosts with a model of systemd run two timers' jobs, through the real gates, records and rules."""
 
-import time
+from contextlib import asynccontextmanager
+from itertools import count
+from math import inf
+from types import SimpleNamespace
 
 import pytest
 import trio
 from unit_models import make_unit
-from watching import watched
 
-from totemd.ha.core.model.job_runs import JobRun
-from totemd.ha.core.model.reports import Exposure, Fitness
-from totemd.ha.runner.hazards import jobs
-from totemd.ha.runner.scope import Member, Role
+from totemd.documents import decode, encode
+from totemd.errors import OperatorError
+from totemd.ha import host_files, programs
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.job_runs import JobRecords, Stamp
+from totemd.ha.core.model.paths import DEFINITIONS, JOBS
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.warning_kinds import is_momentary
+from totemd.ha.runner.activation import jobs
+from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.systemd import UnitState
 from totemd.ownership.states import State
 from totemd.record import replace
 
-TIMER = "backup.timer"
-JOB = "backup.service"
-FAILED = [f"job-failed:{JOB}"]
-HOUR_US = 3600 * 10**6
+S = 10**6
+EPOCH_S = 1_800_000_000
+PERIOD_S = 20
+RUN_S = 4
+NAMES = ("a", "b")
+NEVER_RAN = {
+    "ActiveState": "inactive",
+    "SubState": "dead",
+    "Result": "success",
+    "ExecMainCode": 0,
+    "ExecMainStatus": 0,
+    **{f"{name}Timestamp": 0 for name in ("InactiveExit", "InactiveEnter", "Condition", "Assert")},
+}
+_tickets = count(1)
+
+
+def next_period_us(_calendars, after_us):
+    return (after_us // (PERIOD_S * S) + 1) * PERIOD_S * S
+
+
+def now_us():
+    return round((EPOCH_S + trio.current_time()) * S)
+
+
+async def until(second):
+    await trio.sleep_until(second)
+
+
+class Job:
+    """A timer, its job and the gate on one host."""
+
+    def __init__(self, host, name):
+        self.host, self.name = host, name
+        self.shown = dict(NEVER_RAN)
+        self.timer = "dead"
+        self.elapse_us = 0
+        self.ticket = 0
+        self.is_queued = False
+        self.scope = trio.CancelScope()
+
+    def start_timer(self):
+        self.timer, self.elapse_us = "waiting", next_period_us((), now_us())
+
+    def fire(self):
+        self.timer = "running"
+        self.start()
+
+    def start(self):
+        if self.host.is_owner:
+            self.is_queued, self.ticket = True, self.ticket or next(_tickets)
+            self.host.wake()
+        else:
+            self.finish()
+
+    def finish(self, **shown):
+        self.shown |= shown
+        self.is_queued = False
+        if self.timer == "running":
+            self.start_timer()
+        self.host.wake()
+
+    async def run(self):
+        self.ticket = 0
+        self.shown["ConditionTimestamp"] = now_us()
+        if not self.host.is_owner:
+            self.finish()
+            return
+        self.host.world.runs[self.name].append((self.host.nodeid, int(trio.current_time())))
+        self.shown |= {"ActiveState": "activating", "InactiveExitTimestamp": now_us(), "Result": "success"}
+        self.host.wake()
+        with trio.CancelScope() as self.scope:
+            await trio.sleep(RUN_S)
+        if self.scope.cancelled_caught:
+            self.finish(ActiveState="failed", Result="signal", ExecMainCode=2)
+        elif status := self.host.world.status:
+            self.finish(ActiveState="failed", Result="exit-code", ExecMainCode=1, ExecMainStatus=status)
+        else:
+            self.finish(ActiveState="inactive", ExecMainCode=1)
 
 
 class Host:
-    """systemd on the owner."""
+    """Stands in for systemd and for the runner's process."""
 
-    def __init__(self, *elsewhere):
-        self.now_us = time.time_ns() // 1000 - HOUR_US
-        self.state = UnitState()
-        stamps = ["InactiveExit", "InactiveEnter", "Condition", "Assert", "StateChange"]
-        self.shown = {f"{name}Timestamp": 0 for name in stamps}
-        self.shown |= {"ActiveState": "inactive", "Job": (0, "/"), "Result": "success", "LastTriggerUSec": 0}
-        self.reports = [Fitness("web", exposure=Exposure(jobs=elsewhere))]
-        service = watched(state=State.RUNNING, systemd=self)
-        service.scope.members[TIMER] = Member(make_unit(TIMER, Triggers=[JOB]), "", Role.WORKER)
-        service.scope.members[JOB] = Member(make_unit(JOB), "", Role.ON_DEMAND)
-        self.service = replace(service, unit_states={JOB: self.state}, reports=lambda: self.reports)
-        self.source = jobs.Jobs()
+    def __init__(self, world, nodeid):
+        self.world, self.nodeid = world, nodeid
+        self.units = {name: Job(self, name) for name in NAMES}
+        self.is_owner = False
+        self.is_connected = True
+        self.runner = trio.CancelScope()
 
-    async def get(self, name, interface, key):
-        return self.shown[key]
+    def start_runner(self):
+        async def cluster_version():
+            return SimpleNamespace(is_committed=lambda _: self.world.is_upgraded)
 
-    async def properties(self, name):
-        return self.shown
+        async def run(cancel_scope):
+            def service():
+                return self.world.definition, State.RUNNING if self.is_owner else State.STOPPED
 
-    def show(self, *stamps, **properties):
-        for name in (*stamps, "StateChangeTimestamp"):
-            self.now_us += 1
-            self.shown[name] = self.now_us
-        self.shown |= properties
+            with cancel_scope:
+                async with trio.open_nursery() as tasks:
+                    tasks.start_soon(self.shared.run)
+                    tasks.start_soon(self.jobs.run, service, pytest.fail)
 
-    def begin(self):
-        stamps = "LastTriggerUSec", "ConditionTimestamp", "InactiveExitTimestamp"
-        self.show(*stamps, ActiveState="activating", Result="success")
+        self.runner.cancel()
+        self.runner = trio.CancelScope()
+        self.shared = jobs.SharedJobs(self, cluster_version)
+        self.jobs = jobs.Jobs("web", self.nodeid, self, self.shared, lambda: None)
+        scope = Scope()
+        for name in NAMES:
+            job = make_unit(f"{name}.service", Requires=[host_files.gate_of(f"{name}.service")])
+            scope.members[job.name] = Member(job, "")
+            scope.members[f"{name}.timer"] = Member(make_unit(f"{name}.timer", Triggers=[job.name]), "", Role.WORKER)
+        self.jobs.follow(scope)
+        self.read()
+        self.world.tasks.start_soon(run, self.runner)
 
-    def end(self, status):
-        result = "exit-code" if status else "success"
-        self.show("InactiveEnterTimestamp", ActiveState="failed" if status else "inactive", Result=result)
-        self.shown["ExecMainStatus"] = status
-        self.state.finish_job("failed" if status else "done")
+    def wake(self):
+        self.jobs.wake()
 
-    def run(self, status):
-        self.begin()
-        self.end(status)
+    def take(self):
+        self.is_owner = True
+        self.read()
+        for unit in self.units.values():
+            unit.start_timer()
+        self.wake()
 
-    def look(self):
-        return [condition.id for condition in trio.run(self.source.examine, self.service)]
+    async def release(self):
+        self.is_owner = False
+        await self.jobs.settle()
+        for unit in self.units.values():
+            unit.timer = "dead"
+            unit.scope.cancel()
+        await trio.sleep(0.5)
 
     @property
-    def published(self):
-        return [(run.result, run.exit_status) for run in self.service.exposed.exposure.jobs]
+    def failures(self):
+        return [condition.id for condition in self.jobs.conditions]
+
+    # The shared files and the history
+
+    def read(self):
+        if self.is_connected:
+            self.shared.observe(Snapshot(self.world.files))
+
+    def write(self, path, data, if_version, done):
+        async def write():
+            await trio.sleep(self.world.write_s)
+            version = self.world.put(path, data, if_version) if self.is_connected else 0
+            done(0 if self.world.loses_replies else version, 0)
+
+        self.world.tasks.start_soon(write)
+
+    def note(self, _service, event, text):
+        self.world.history.append((event, text))
+
+    def label(self, nodeid):
+        return f"n{nodeid}"
+
+    # systemd
+
+    def _unit(self, name):
+        return self.units[name.removeprefix(host_files.GATE_PREFIX).partition(".")[0]]
+
+    def watch(self, _name, changed):
+        return UnitState(changed)
+
+    async def refresh(self, names):
+        return {name: "activating" if self._unit(name).ticket else "inactive" for name in names}
+
+    async def get(self, name, _interface, _key):
+        return self._unit(name).ticket.to_bytes(16)
+
+    async def properties(self, name):
+        unit = self._unit(name)
+        if name.endswith(".service"):
+            return unit.shown | {"Job": (int(unit.is_queued), "/")}
+        return {
+            "ActiveState": "inactive" if unit.timer == "dead" else "active",
+            "SubState": unit.timer,
+            "Persistent": unit.name in self.world.persistent,
+            "TimersCalendar": [("OnCalendar", "periodic", unit.elapse_us)],
+            "TimersMonotonic": [],
+            "OnClockChange": False,
+            "OnTimezoneChange": False,
+        }
+
+    async def signal(self, name, _number):
+        assert self._unit(name).ticket
+        self.world.tasks.start_soon(self._unit(name).run)
+
+    async def start(self, name):
+        if self.world.refuses_starts:
+            raise OSError("refused")
+        self._unit(name).start()
+
+    def stop(self, name):
+        self._unit(name).ticket = 0
+        self._unit(name).finish()
 
 
-def test_a_failure_stands_until_the_next_success():
-    host = Host()
-    assert host.source.concerns(host.service)
-    assert (host.look(), host.published) == ([], [])
-    host.run(3)
-    assert (host.look(), host.published) == (FAILED, [("exit-code", 3)])
-    host.show(ActiveState="inactive", Result="success")
-    assert host.look() == FAILED, "after reset-failed"
-    host.begin()
-    assert (host.look(), host.published) == (FAILED, [("exit-code", 3)])
-    host.end(0)
-    assert (host.look(), host.published) == ([], [("success", 0)])
+class World:
+    is_upgraded = True
+    loses_replies = refuses_starts = False
+    write_s = 0.1
+    status = 0
+    persistent = ("b",)
+
+    def __init__(self, tasks):
+        self.tasks = tasks
+        self.definition = Definition(Resources(("a.timer", "b.timer")), request=1, started_since=1)
+        self.files = {f"{DEFINITIONS}/web": (1, encode(self.definition))}
+        self.runs = {name: [] for name in NAMES}
+        self.history = []
+        self.hosts = [Host(self, 1), Host(self, 2)]
+
+    def put(self, path, data, if_version):
+        if if_version != self.files.get(path, (0,))[0]:
+            return 0
+        self.files[path] = if_version + 1, data
+        for host in self.hosts:
+            host.read()
+        return if_version + 1
+
+    @property
+    def stored(self):
+        return decode(JobRecords, self.files[JOBS][1])
+
+    def ran(self, *runs):
+        return self.runs == {name: list(runs) for name in NAMES}
+
+    async def tick(self):
+        for second in count(PERIOD_S, PERIOD_S):
+            await until(second)
+            for unit in (unit for host in self.hosts for unit in host.units.values()):
+                if unit.timer == "waiting":
+                    unit.fire()
 
 
-def test_a_job_that_never_rests_is_seen_to_fail():
-    host = Host()
-    host.run(1)
-    host.begin()
-    assert host.look() == FAILED
-    host.end(0)
-    assert host.look() == []
+@pytest.fixture
+def cluster(monkeypatch):
+    """Return a context manager for a world whose first host has taken the service at second 1."""
+
+    async def at_once(function, *arguments, **_):
+        return function(*arguments)
+
+    monkeypatch.setattr(jobs, "time", SimpleNamespace(**vars(jobs.time) | {"time_ns": lambda: 1000 * now_us()}))
+    monkeypatch.setattr(jobs, "next_elapse_us", next_period_us)
+    monkeypatch.setattr(jobs, "in_thread", at_once)
+    monkeypatch.setattr(jobs.Jobs, "_is_owner", property(lambda self: self._systemd.is_owner))
+
+    @asynccontextmanager
+    async def begin(**settings):
+        async with trio.open_nursery() as tasks:
+            world = World(tasks)
+            vars(world).update(settings)
+            for host in world.hosts:
+                host.start_runner()
+            tasks.start_soon(world.tick)
+            await until(1)
+            world.hosts[0].take()
+            yield world, *world.hosts
+            tasks.cancel_scope.cancel()
+
+    return begin
 
 
-def test_a_job_that_cannot_start_has_failed_and_one_that_is_skipped_has_not():
-    host = Host()
-    host.show("LastTriggerUSec", "ConditionTimestamp")
-    assert (host.look(), host.published) == ([], [("skipped", 0)])
-    host.show("LastTriggerUSec")
-    host.state.finish_job("dependency")
-    assert (host.look(), host.published) == (FAILED, [("dependency", 0)])
+@pytest.mark.trio
+@pytest.mark.parametrize("loses_replies", [False, True])
+async def test_each_period_has_one_run_and_a_start_by_hand_adds_one(cluster, autojump_clock, loses_replies):
+    async with cluster(loses_replies=loses_replies) as (world, one, _):
+        await until(30)
+        for unit in one.units.values():
+            unit.start()
+        await until(50)
+        assert world.ran((1, 20), (1, 30), (1, 40))
+        assert [record.last.result for record in world.stored.jobs] == ["success"] * 2
+        assert (one.failures, one.jobs.running, world.history) == ([], None, [])
 
 
-@pytest.mark.parametrize("status_here", [0, 1])
-def test_the_latest_run_counts_on_whichever_node(status_here):
-    host = Host()
-    host.run(status_here)
-    later = JobRun(TIMER, JOB, host.now_us + 1000, "success" if status_here else "timeout")
-    host.reports = [Fitness("web", exposure=Exposure(jobs=(later,)))]
-    # The timer's stamp has moved with the service.
-    host.shown["LastTriggerUSec"] = later.started_us + 1
-    assert host.look() == FAILED * later.has_failed
-    host.reports = []
-    assert host.look() == FAILED * later.has_failed
-    assert host.service.exposed.exposure.jobs == (later,)
+@pytest.mark.trio
+async def test_an_owner_that_is_cut_off_starts_nothing_and_the_next_catches_up_once(cluster, autojump_clock):
+    async with cluster() as (world, one, two):
+        await until(19)
+        one.is_connected = False
+        await until(23)
+        await one.release()
+        await until(45)
+        two.take()
+        await until(50)
+        one.is_connected = True
+        one.read()
+        await until(59)
+        assert world.ran((2, 45))
+        assert (two.failures, world.history) == ([], [])
 
 
-def test_a_run_in_the_future_hides_nothing():
-    host = Host(JobRun(TIMER, JOB, time.time_ns() // 1000 + HOUR_US, "success"))
-    host.run(1)
-    assert host.look() == FAILED
+@pytest.mark.trio
+async def test_a_run_waits_for_the_store(cluster, autojump_clock):
+    async with cluster() as (world, one, _):
+        await until(19)
+        one.is_connected = False
+        await until(29.5)
+        assert world.ran()
+        one.is_connected = True
+        await until(39)
+        assert [len(runs) for runs in world.runs.values()] == [1, 1]
 
 
-def test_a_frequent_job_causes_few_writes(monkeypatch):
-    host = Host()
-    reports = set()
-    for second in range(0, 180, 5):
-        monkeypatch.setattr(jobs, "clock", lambda second=second: second)
-        host.run(0)
-        host.look()
-        reports.add(host.service.exposed.exposure)
-    assert len(reports) == 180 / jobs.PUBLISH_S
+@pytest.mark.trio
+async def test_a_timer_that_fires_for_a_served_moment_starts_nothing(cluster, autojump_clock):
+    async with cluster() as (world, one, two):
+        await until(26)
+        await one.release()
+        two.take()
+        # As with a clock that is behind, or an old stamp on this host.
+        for unit in two.units.values():
+            unit.elapse_us -= PERIOD_S * S
+            unit.fire()
+        await until(42)
+        assert world.ran((1, 20), (2, 40))
 
 
-def test_a_run_that_a_former_owner_left_is_no_longer_running():
-    host = Host(JobRun(TIMER, JOB, time.time_ns() // 1000 - 2 * HOUR_US, "running"))
-    assert (host.look(), host.published) == ([], [("unknown", 0)])
-    host.run(0)
-    assert (host.look(), host.published) == ([], [("success", 0)])
+@pytest.mark.trio
+async def test_a_commit_that_lands_after_the_stop_leaves_the_run_owed(cluster, autojump_clock):
+    async with cluster() as (world, one, two):
+        await until(19)
+        world.write_s = 4
+        await until(20.5)
+        await one.release()
+        await until(32)
+        world.write_s = 0.1
+        two.take()
+        await until(39)
+        assert world.ran((2, 32))
+        assert two.failures == []
 
 
-def test_a_run_goes_on_through_a_restart_of_the_runner():
-    host = Host()
-    host.begin()
-    host.reports = [Fitness("web", exposure=Exposure(jobs=(JobRun(TIMER, JOB, host.now_us - 1, "running"),)))]
-    for _ in range(2):
-        assert (host.look(), host.published) == ([], [("running", 0)])
+@pytest.mark.trio
+@pytest.mark.parametrize("is_cut_off", [False, True])
+async def test_an_interrupted_run_is_named_until_the_next_success_and_not_repeated(cluster, autojump_clock, is_cut_off):
+    async with cluster() as (world, one, two):
+        await until(21)
+        assert one.jobs.running == (jobs.MOVE_WAIT_S, "b.service")
+        one.is_connected = not is_cut_off
+        await one.release()
+        two.take()
+        await until(42)
+        assert two.failures == [f"job-failed:{name}.service/20270115T080020Z" for name in NAMES]
+        assert all(map(is_momentary, two.failures))
+        text = "the run of {}.service that began on n1 at 2027-01-15 08:00:20 UTC was interrupted"
+        assert sorted(world.history) == [("interrupted", text.format(name)) for name in NAMES]
+        await until(46)
+        assert world.ran((1, 20), (2, 40))
+        assert two.failures == []
 
 
-@pytest.mark.parametrize("results", [("signal", "unknown"), ("unknown", "signal")])
-def test_the_node_that_saw_a_run_end_is_believed(results):
-    began_us = time.time_ns() // 1000 - 2 * HOUR_US
-    host = Host(*(JobRun(TIMER, JOB, began_us, result) for result in results))
-    assert (host.look(), host.published) == (FAILED, [("signal", 0)])
+@pytest.mark.trio
+async def test_a_host_that_returns_tells_that_its_run_has_ended(cluster, autojump_clock):
+    async with cluster() as (_, one, two):
+        await until(21)
+        one.is_connected = False
+        await until(25)
+        await one.release()
+        two.take()
+        await until(30)
+        assert len(two.failures) == 2
+        one.is_connected = True
+        one.read()
+        await until(34)
+        assert two.failures == []
 
 
-def test_a_run_that_systemd_has_forgotten_during_a_stop_is_no_longer_running():
-    host = Host()
-    unloaded = dict(host.shown)
-    host.begin()
-    assert (host.look(), host.published) == ([], [("running", 0)])
-    host.shown = unloaded
-    assert (host.look(), host.published) == ([], [("unknown", 0)])
+@pytest.mark.trio
+@pytest.mark.parametrize(("gone_at", "back_at", "began_at"), [(19, 22, 22), (21, 22, 20), (21, 27, 20)])
+async def test_a_run_outlasts_a_restart_of_the_runner(cluster, autojump_clock, gone_at, back_at, began_at):
+    async with cluster() as (world, one, _):
+        await until(gone_at)
+        one.runner.cancel()
+        await until(back_at)
+        one.start_runner()
+        await until(35)
+        assert world.ran((1, began_at))
+        assert [record.last.result for record in world.stored.jobs] == ["success"] * 2
+        assert world.history == []
+
+
+@pytest.mark.trio
+async def test_no_run_begins_while_a_move_waits(cluster, autojump_clock):
+    async with cluster() as (world, one, two):
+        await until(10)
+        one.jobs.hold(is_held=True)
+        await until(25)
+        await one.release()
+        await until(30)
+        two.take()
+        await until(39)
+        assert world.ran((2, 30))
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("is_upgraded", [False, True])
+async def test_only_a_persistent_timer_catches_up_after_a_stop_or_beside_the_previous_release(
+    cluster, autojump_clock, is_upgraded
+):
+    async with cluster(is_upgraded=is_upgraded) as (world, one, two):
+        await until(10)
+        await one.release()
+        await until(30)
+        if is_upgraded:
+            world.definition = replace(world.definition, request=2, started_since=2)
+        two.take()
+        await until(39)
+        assert world.runs == {"a": [], "b": [(2, 30)]}
+
+
+@pytest.mark.trio
+async def test_stamps_pass_to_and_from_the_previous_release(cluster, autojump_clock):
+    async with cluster(is_upgraded=False, persistent=NAMES) as (world, one, two):
+        await until(26)
+        await one.release()
+        assert [(stamp.timer, stamp.at_us // S - EPOCH_S) for stamp in world.stored.stamps] == [
+            ("a.timer", 20),
+            ("b.timer", 20),
+        ]
+        await until(45)
+        stamps = Stamp("web", "a.timer", (EPOCH_S + 40) * S), Stamp("web", "b.timer", (EPOCH_S + 20) * S)
+        world.put(JOBS, encode({"stamps": stamps}), world.files[JOBS][0])
+        two.take()
+        await until(55)
+        assert world.runs == {"a": [(1, 20)], "b": [(1, 20), (2, 45)]}
+
+
+@pytest.mark.trio
+async def test_a_failure_moves_with_the_service(cluster, autojump_clock):
+    async with cluster(status=3) as (_, one, two):
+        await until(26)
+        await one.release()
+        two.take()
+        await until(30)
+        assert (one.failures, two.failures) == ([], ["job-failed:a.service", "job-failed:b.service"])
+        assert "exit status 3" in two.jobs.conditions[0].evidence
+        assert not is_momentary(two.failures[0])
+
+
+@pytest.mark.trio
+async def test_a_missed_run_that_systemd_refuses_to_start_is_a_failure(cluster, autojump_clock):
+    async with cluster(refuses_starts=True) as (_, one, two):
+        await until(10)
+        await one.release()
+        await until(25)
+        two.take()
+        await until(30)
+        assert two.failures == ["job-failed:a.service", "job-failed:b.service"]
+
+
+@pytest.mark.parametrize(
+    ("shown", "job_failure", "result"),
+    [
+        ({"InactiveExitTimestamp": 0}, "", ""),
+        ({}, "", "success"),
+        ({"ActiveState": "active", "SubState": "exited"}, "", "success"),
+        ({"ActiveState": "deactivating"}, "", "running"),
+        ({"ActiveState": "activating", "SubState": "auto-restart", "Result": "timeout"}, "", "timeout"),
+        ({"ExecMainCode": 2}, "", "interrupted"),
+        ({"Result": "exec-condition"}, "", "skipped"),
+        ({"ConditionTimestamp": 6, "Result": "exit-code"}, "", "skipped"),
+        ({"AssertTimestamp": 6}, "assert", "assert"),
+        ({"ConditionTimestamp": 6, "Result": "start-limit-hit"}, "failed", "start-limit-hit"),
+    ],
+)
+def test_the_result_that_systemd_shows(shown, job_failure, result):
+    assert jobs.last_run(NEVER_RAN | {"InactiveExitTimestamp": 5} | shown, job_failure, 1).result == result
+
+
+ANALYSIS = """\
+Normalized form: 2020-01-01 00:00:00 UTC
+    Next elapse: never
+
+Normalized form: *-*-* 09:30:00
+    Next elapse: Fri 2027-01-15 09:30:00 CET
+       (in UTC): Fri 2027-01-15 08:30:00 UTC
+       From now: 30min left
+
+Normalized form: *-*-* 09:00:00 UTC
+    Next elapse: Fri 2027-01-15 09:00:00 UTC
+"""
+
+
+def test_the_first_moment_of_several_calendars(monkeypatch):
+    def elapse_us(status, output):
+        monkeypatch.setattr(programs, "run", lambda *_: programs.Outcome(status, output, ""))
+        return jobs.next_elapse_us.__wrapped__(("any",), 0)
+
+    assert elapse_us(0, ANALYSIS) == (EPOCH_S + 1800) * S
+    assert elapse_us(0, ANALYSIS.partition("\n\n")[0]) == inf
+    for status, output in ((1, ANALYSIS), (0, "Next: soon")):
+        with pytest.raises(OperatorError):
+            elapse_us(status, output)

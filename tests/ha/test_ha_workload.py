@@ -85,7 +85,7 @@ class Host:
             scheduler=Scheduler(self._tasks, self.complaints.append),
             kill=self.killed.append,
             deadman=deadman,
-            stamps=None,
+            jobs=None,
             changed=nothing,
             publish_log=nothing,
             standbys=lambda _: Standbys(),

@@ -87,6 +87,7 @@ class FakeWorkload:
 
     detail = "exit status 1 \x1b[2J"
     is_excused = lacks_mount = False
+    running_job = None
     started_versions = ()
     abandoned = False
     exposure = Exposure()
@@ -143,6 +144,9 @@ class FakeWorkload:
         self.stop(Purpose.MOVE)
         self.is_migrating = True
         self.is_interrupted = False
+
+    def hold_jobs(self, *, is_held):
+        self.holds_jobs = is_held
 
     def interrupt_migration(self):
         self.is_interrupted = True

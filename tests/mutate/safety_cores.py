@@ -112,6 +112,7 @@ CORES = {
         " admin/test_admin_service_nodes.py diagnosis/test_health_services.py firewall",
         "client/test_client_election.py",
     ),
+    "jobs": Core("ha/runner/activation/jobs.py", "ha/test_ha_jobs.py"),
     "sources": Core("ha/runner/sources", "ha/test_ha_sources.py ha"),
     "units": Core(
         "ha/runner/scope.py ha/runner/patience.py",

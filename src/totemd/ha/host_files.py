@@ -4,6 +4,7 @@
 /etc/systemd/system/UNIT.d/zz-totemd-hold.NAME.conf blocks a unit that has lost its guard (`mounts.holds`)
 /etc/systemd/system/totemd-services-shutdown.service.d/UNIT.totemd.conf
                                                     keeps up what the unit starts after, while the host shuts down
+/etc/systemd/system/totemd-gate-JOB                 holds back a timer's job until its run is committed
 /var/lib/totemd-services/supervisors/claims/UNIT    extends the guard to containers and guests (`runner.supervisors`)
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
@@ -16,6 +17,7 @@
 import _thread
 import os
 import shlex
+import signal
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -41,6 +43,8 @@ UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
 """The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
 SHUTDOWN_UNIT: Final = "totemd-services-shutdown.service"
+GATE_PREFIX: Final = "totemd-gate-"
+GATE_SIGNAL: Final = signal.SIGUSR1
 HOLD_PREFIX: Final = "zz-totemd-hold."
 CLAIMS: Final = Path("/var/lib/totemd-services/supervisors/claims")
 LIBVIRT_HOOK: Final = Path("/etc/libvirt/hooks/qemu.d/totemd")
@@ -128,8 +132,29 @@ def remove_holds(unit: str) -> None:
         file.unlink(missing_ok=True)
 
 
+def gate_of(job: str) -> str:
+    """Return the name of the unit that holds back a timer's job. It is no instance of a template."""
+    return GATE_PREFIX + job.replace("@", r"\x40")
+
+
+def _gate_text(name: str) -> str:
+    return (
+        f"[Unit]\nDescription=Commit of a run of a job of service {name}\nDefaultDependencies=no\n"
+        f"ConditionPathExists={RUN}/{name}.owner\nStartLimitIntervalSec=0\n\n"
+        "[Service]\nType=oneshot\nExecStart=sleep infinity\n"
+        f"SuccessExitStatus={GATE_SIGNAL.name}\nKillSignal={GATE_SIGNAL.name}\nLogLevelMax=notice\n"
+    )
+
+
 def guard_text(
-    name: str, unit: str, *, watched: bool, after: str = "", mounts: Sequence[str] = (), outlasting: Sequence[str] = ()
+    name: str,
+    unit: str,
+    *,
+    watched: bool,
+    after: str = "",
+    mounts: Sequence[str] = (),
+    outlasting: Sequence[str] = (),
+    has_gate: bool = False,
 ) -> str:
     """Return the drop-in that lets `unit` start only while this node owns service `name`.
 
@@ -141,6 +166,8 @@ def guard_text(
     text += f"Before={SHUTDOWN_UNIT}\n"
     if outlasting:
         text += f"{_OUTLASTING}{' '.join(outlasting)}\n"
+    if has_gate:
+        text += f"Requires={gate_of(unit)}\nAfter={gate_of(unit)}\n"
     if watched:
         text += "StartLimitIntervalSec=0\n"
     for mount in mounts:
@@ -166,6 +193,8 @@ def install_guard(unit: str, text: str, outlasting: Sequence[str] = ()) -> None:
         update(_stop_order_path(unit), f"[Unit]\nAfter={' '.join(outlasting)}\n", durably=True)
     else:
         remove_drop_in(_stop_order_path(unit))
+    if f"Requires={gate_of(unit)}\n" in text:
+        update(UNITS / gate_of(unit), _gate_text(guarded_service(text)), durably=True)
     # After a power cut, a lost guard would let an enabled unit start at boot.
     update(guard_path(unit), text, durably=True)
     remove_holds(unit)
@@ -200,6 +229,8 @@ def remove_guard(unit: str) -> None:
     with SUPERVISOR_LOCK:
         remove_drop_in(_stop_order_path(unit))
         remove_drop_in(guard_path(unit))
+        with suppress(OSError):
+            (UNITS / gate_of(unit)).unlink()
         (CLAIMS / unit).unlink(missing_ok=True)
         if path_exists(CLAIMS) and not any(path_exists(guard_path(other)) for other in os.listdir(CLAIMS)):
             for path in (LIBVIRT_HOOK, *find_paths(UNITS, f"*.d/{SUPERVISOR_DROP_IN}")):

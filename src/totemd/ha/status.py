@@ -10,7 +10,7 @@ from totemd.ha.core.guests.departure import has_guests
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.contradictions import idle_setting
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.core.model.job_runs import latest_runs
+from totemd.ha.core.model.job_runs import INTERRUPTED, RUNNING
 from totemd.ha.core.model.observation import (
     Ability,
     Activity,
@@ -151,7 +151,7 @@ class TimerStatus:
     last_run: float | None = None
     """When it began, in seconds since 1970; None if no node knows of a run."""
     result: str = ""
-    """One of "success", "running", "skipped" and "unknown", or systemd's word for a failure, such as "exit-code"."""
+    """Is "success", "running", "skipped", "postponed", "interrupted", or systemd's word for a failure."""
     exit_status: int = 0
 
 
@@ -420,19 +420,16 @@ class View(Cluster):
         """Yield the timers that a service has on a node."""
         report = self.snapshot.fitness.get(nodeid, {}).get(name)
         timers = [unit.name for unit in report.units if unit.name.endswith(".timer")] if report else []
-        if not timers:
-            return
-        reports = self.snapshot.reports_on(name)
-        runs = latest_runs(run.left_behind() for other in reports for run in other.exposure.jobs)
-        if report and self.held(name):
-            # The owner has taken the others' runs into account, except those with an impossible time.
-            runs |= latest_runs(report.exposure.jobs)
+        held = self.held(name)
         for timer in timers:
-            if run := runs.get(timer):
-                began = run.started_us / 1e6
-                yield TimerStatus(printable(timer), printable(run.job), began, printable(run.result), run.exit_status)
-            else:
+            stored = next((one for one in self.snapshot.jobs.jobs if timer in one.timers and one.last.result), None)
+            if stored is None:
                 yield TimerStatus(printable(timer))
+                continue
+            run = stored.last
+            is_left_behind = run.result == RUNNING and not (held and held.owner.nodeid == run.nodeid)
+            result = INTERRUPTED if is_left_behind else printable(run.result)
+            yield TimerStatus(printable(timer), printable(stored.job), run.started_us / 1e6, result, run.exit_status)
 
     def _obstacle(self, name: str, nodes: Sequence[NodeFitness]) -> Obstacle | None:
         """Return why no node would take over if the owner failed now."""

@@ -193,6 +193,8 @@ class OwnerRecord:
     """Whether the last owner has released the service for a shutdown, so that a cold start brings it back."""
     migration: Migration = NO_MIGRATION
     """Directs placement and informs people. It gives no right to run the service."""
+    awaits_job: bool = False
+    """Whether a planned move waits for a running job. `reason` names it, and the limit."""
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""

@@ -1,6 +1,6 @@
 """Shows the last runs of a service's timers."""
 
-from totemd.ha.core.model.job_runs import RUNNING, SKIPPED, SUCCESS, UNKNOWN
+from totemd.ha.core.model.job_runs import INTERRUPTED, POSTPONED, RUNNING, SKIPPED, SUCCESS
 from totemd.ha.status import ServiceStatus, TimerStatus
 from totemd.presentation.times import moment
 
@@ -16,8 +16,10 @@ def _last_run(timer: TimerStatus) -> str:
     began = moment(timer.last_run)
     if timer.result == RUNNING:
         return f"{timer.job} has been running since {began}"
-    if timer.result == UNKNOWN:
-        return f"{timer.job} began at {began}, and its result is unknown, because the service stopped meanwhile"
+    if timer.result == INTERRUPTED:
+        return f"{timer.job} began at {began}, and was interrupted"
+    if timer.result == POSTPONED:
+        return f"{timer.job} was postponed at {began}, because the service was stopping"
     if timer.result == SKIPPED:
         return f"{timer.job} was skipped at {began}, because one of its conditions did not hold"
     if timer.result == SUCCESS:

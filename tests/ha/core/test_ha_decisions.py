@@ -55,6 +55,7 @@ class Workload:
     transfer = Transfer()
     abandoned = is_slow = killed = False
     is_excused = lacks_mount = False
+    running_job = None
     started_versions = ()
     state = State.STOPPED
     deadline = inf
@@ -82,6 +83,9 @@ class Workload:
 
     def configure(self, definition):
         self.definition = definition
+
+    def hold_jobs(self, *, is_held):
+        self.holds_jobs = is_held
 
     def readdress(self):
         self.resources = self.definition.resources

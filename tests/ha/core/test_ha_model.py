@@ -18,7 +18,6 @@ from totemd.ha.core.model.conditions import EVIDENCE_LENGTH_MAX, Condition, Effe
 from totemd.ha.core.model.definitions import Definition, Resources, Supervision, unit_advice
 from totemd.ha.core.model.entries import as_condition, observation_in, with_findings
 from totemd.ha.core.model.inquiries import Inquiry, LogInquiry, Neighbour
-from totemd.ha.core.model.job_runs import JobRun, latest_runs
 from totemd.ha.core.model.memory import MEMORY_MAX_MIB
 from totemd.ha.core.model.migrations import with_conditions
 from totemd.ha.core.model.observation import (
@@ -234,25 +233,6 @@ def test_only_a_disk_or_a_payload_has_state():
     assert not ManagedUnit("a.service").is_stateful
     assert ManagedUnit("srv.mount", disk=True).is_stateful
     assert ManagedUnit("ha-qemu@a.service").is_stateful
-
-
-# Jobs
-
-
-def test_the_latest_run_of_each_trigger_counts_unless_it_is_over_a_minute_ahead():
-    hour_us = 3600 * 10**6
-    runs = [JobRun(trigger, "job", hours * hour_us, "success") for trigger in "ab" for hours in (1, 30)]
-    for order in permutations(runs):
-        assert latest_runs(order) == {"a": runs[1], "b": runs[3]}
-    ahead_us = (-hour_us, 0, 60_000_000, 60_000_001)
-    assert [runs[0].has_happened(hour_us - one) for one in ahead_us] == [True, True, True, False]
-
-
-def test_a_run_has_failed_unless_it_succeeded_goes_on_or_was_skipped():
-    for result in ("success", "running", "skipped", "timeout"):
-        run = JobRun("a.timer", "a.service", 1, result)
-        assert (run.has_failed, run.outcome) == (result == "timeout", result)
-    assert "3" in JobRun("a.timer", "a.service", 1, "exit-code", 3).outcome
 
 
 # A guest's memory

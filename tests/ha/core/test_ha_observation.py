@@ -16,7 +16,7 @@ from totemd.ha.admin.requests import successor
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
 from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S
-from totemd.ha.core.model.job_runs import JobRun
+from totemd.ha.core.model.job_runs import JobRecord, JobRecords, Run
 from totemd.ha.core.model.observation import (
     CLEAR,
     PENDING,
@@ -31,8 +31,8 @@ from totemd.ha.core.model.observation import (
     unlikely,
     unseen,
 )
-from totemd.ha.core.model.paths import NODES
-from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
+from totemd.ha.core.model.paths import JOBS, NODES
+from totemd.ha.core.model.reports import Caveat, ManagedUnit
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import View
 from totemd.ownership.states import State
@@ -316,14 +316,14 @@ def test_a_restart_replaces_the_reason_of_an_earlier_move():
 
 def test_a_job_counts_as_running_only_while_its_node_owns_the_service():
     cluster, owner = running()
-    owner.exposure = Exposure(jobs=(JobRun("a.timer", "a.service", 10**6, "running"),))
+    stored = JobRecord("web", "a.service", ("a.timer",), last=Run(10**6, "running", nodeid=owner.nodeid))
+    cluster.put(JOBS, encode(JobRecords((stored,))))
     for node in cluster.nodes.values():
         node.units = (ManagedUnit("a.timer"),)
     cluster.run(5)
     assert [timer.result for timer in status(cluster).timers] == ["running"]
     cluster.change(allow=(2,), prefer=())
     assert cluster.run(10) == [2]
-    assert [timer.result for timer in status(cluster).timers] == ["unknown"]
+    assert [timer.result for timer in status(cluster).timers] == ["interrupted"]
     [(_, text)] = timer_rows(status(cluster))
-    assert "unknown" in text
-    assert "failed" not in text
+    assert "interrupted" in text

@@ -18,7 +18,6 @@ from totemd_lab.requirements import require
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(600)]
 
 PAGE = ROOT / "docs/scheduled-jobs.md"
-(PATIENT_STOP,) = re.findall(r"```ini\n(.*?)```", PAGE.read_text(), re.S)
 SLOW_JOB = """\
 [Service]
 ExecStart=
@@ -49,14 +48,14 @@ class Site(BootedCluster):
         files = {host.name: host.out / "runs" for host in self.nodes}
         return [(name, word) for name, file in files.items() if file.exists() for word in file.read_text().split()]
 
-    def begin_slow_job(self, settings=""):
+    def begin_slow_job(self):
         """Have the timer start a job on hake, which lasts until /run/finish exists."""
         self.ctl("service stop report")
         due = time.time() + 12
         for host in self.nodes:
             (host.out / "runs").unlink(missing_ok=True)
             host.path("/run/finish").unlink(missing_ok=True)
-            host.write("/etc/systemd/system/report.service.d/slow.conf", SLOW_JOB + settings)
+            host.write("/etc/systemd/system/report.service.d/slow.conf", SLOW_JOB)
             moment = time.strftime("%F %T UTC", time.gmtime(due))
             schedule = f"[Timer]\nAccuracySec=1ms\nOnCalendar=\nOnCalendar={moment}\nOnCalendar=2099-01-01\n"
             host.write("/etc/systemd/system/report.timer.d/soon.conf", schedule)
@@ -96,33 +95,33 @@ def test_the_calendars_are_those_of_cron(site):
     }
 
 
-def test_a_failover_ends_the_job_and_its_result_is_unknown(site):
-    site.begin_slow_job(PATIENT_STOP)
-    site.wait("the run shows", lambda: site.result() == "running", 70)
+def test_a_failover_interrupts_the_job_and_health_names_the_run(site):
+    site.begin_slow_job()
+    site.wait("the run shows", lambda: site.result() == "running")
     with faults.cut_off(site, site.node("hake")):
         site.wait_for_owner("ling")
         assert site.node("hake").pids("report.service") == []
-        site.wait("the run no longer counts as running", lambda: site.result() == "unknown")
-        assert "its result is unknown" in site.ctl("service status report")
-        assert not site.warns()
+        site.wait("health warns", site.warns)
+        assert site.result() == "interrupted"
+        assert "that began on hake" in site.ctl("history")
+        (warning,) = set(re.findall(r"job-failed:report.service/\w+", json.dumps(site.service())))
+        site.ctl(f"service acknowledge report {warning}")
+        site.wait("the warning ends", lambda: not site.warns())
     site.wait_for_runner("hake")
     assert site.runs() == [("hake", "began")]
 
 
-def test_a_move_ends_the_job(site):
+def test_a_move_waits_for_the_job(site):
     site.begin_slow_job()
-    site.ctl("service move report ling")
-    site.wait_for_owner("ling")
-    assert site.node("hake").pids("report.service") == []
-    assert site.runs() == [("hake", "began")]
-
-
-def test_a_move_can_wait_for_the_job(site):
-    site.begin_slow_job(PATIENT_STOP)
-    site.ctl("service move report ling --no-wait")
-    # Longer than the service's grace period and stop timeout.
-    time.sleep(8)
-    assert site.node("ling").property("report.timer", "ActiveState") == "inactive"
-    site.shell("hake", "touch /run/finish")
+    site.shell("hake", "systemd-run --on-active=5 --timer-property=AccuracySec=1ms touch /run/finish")
+    assert "waits up to 15 min for report.service" in site.ctl("service move report ling 2>&1")
     site.wait_for_owner("ling")
     assert site.runs() == [("hake", "began"), ("hake", "ended")]
+    assert (site.result(), site.warns()) == ("success", False)
+
+
+def test_a_stop_interrupts_the_job(site):
+    site.begin_slow_job()
+    site.ctl("service stop report")
+    site.wait("health warns", lambda: site.result() == "interrupted" and site.warns())
+    assert "totemd-gate" not in site.shell("hake", "systemctl list-jobs; systemctl --failed")

@@ -26,6 +26,7 @@ from totemd.ha.core.model.warning_kinds import (
     NO_GATEWAY,
     NO_UPLINK,
     NOT_LISTENING,
+    ONE_RUN,
     OUTDATED_DISK,
     OVERWRITTEN_DISK,
     PACKET_SIZE,
@@ -148,7 +149,8 @@ def _open_warnings(node: NodeFitness) -> list[NodeCondition]:
 
 
 def _about(service: ServiceStatus, node: NodeFitness, condition: NodeCondition, code: str) -> Finding:
-    facts = {"text": condition.text, "what": condition.subject, "warning": condition.id}
+    what = condition.subject.partition(ONE_RUN)[0] if condition.kind == JOB_FAILED else condition.subject
+    facts = {"text": condition.text, "what": what, "warning": condition.id}
     return found(code, (node.nodeid,), (), service.name, **facts)
 
 

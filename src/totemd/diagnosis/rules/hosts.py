@@ -398,7 +398,8 @@ RULES: Final = {
     ),
     "service_work.job": Rule(
         "a job of service {service} does not work: {text}",
-        "read `{command}` on the node that ran it; the warning ends with the job's next success",
+        "read `{command}` on the node that ran it; the warning ends with the job's next success, or when you "
+        "acknowledge {warning}",
         "journalctl -u {what:quoted}",
     ),
     "service_work.space": Rule(

@@ -149,7 +149,8 @@ class Admin:
     ) -> View:
         """Wait until the nodes have carried out `operation`. `report` receives progress messages.
 
-        With `is_patient`, the time begins again whenever a live move progresses. The owner limits each of those.
+        With `is_patient`, the time begins again whenever a live move progresses, and while a move waits for a job.
+        The owner limits each of those.
         """
         deadline = time.monotonic() + timeout_s
         migrations: dict[str, Migration] = {}
@@ -161,6 +162,8 @@ class Admin:
                     return view
                 if is_patient and (latest := moves.under_way(view, operation.source)) != migrations:
                     migrations = latest
+                    deadline = time.monotonic() + timeout_s
+                if is_patient and any(held.awaits_job for held in map(view.held, view.names) if held):
                     deadline = time.monotonic() + timeout_s
             except (CannotConnect, ConnectionLost) as error:
                 # The store's client reconnects by itself. If the daemon is gone instead, this raises the error again.

@@ -158,7 +158,7 @@ def why_pending(name: str, written: int, view: View) -> str:
         raise failure(service)
     if service.migration and service.migration.is_under_way and service.state == State.RUNNING:
         return f"{name} to {view.label(service.migration.target)}: {service.migration.progress.describe()}"
-    if found is None or service.state != State.RUNNING:
+    if found is None or service.state != State.RUNNING or found.awaits_job:
         return summary(service)
     placement, owner = view.placement(name), found.owner.nodeid
     done = found.request == definition.request and owner in placement.sightings.fitness

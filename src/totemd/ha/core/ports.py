@@ -6,7 +6,7 @@ returns.
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Protocol, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import Observation
@@ -43,6 +43,14 @@ class Stop:
     """When what is left is killed, unless the owner's deadline comes first."""
     is_killed: bool = False
     """Whether the stop has turned into a kill, and the history says so."""
+    is_planned: bool = False
+    """Whether it is for a move of a service that works, which can wait for a running job."""
+
+
+class RunningJob(NamedTuple):
+    limit_s: float
+    """How long a planned move waits for it."""
+    unit: str
 
 
 class Power(Enum):
@@ -122,6 +130,13 @@ class Workload(Protocol):
     @property
     def transfer(self) -> Transfer:
         """This host's part in live migrations of the service's guests."""
+
+    @property
+    def running_job(self) -> RunningJob | None:
+        """Of the timers' jobs that run now, the one with the longest limit."""
+
+    def hold_jobs(self, *, is_held: bool) -> None:
+        """Say whether new runs must wait, because the service is about to move. A repeat is cheap."""
 
     def configure(self, definition: Definition) -> None:
         """Apply the settings of a changed definition that need no restart, such as the check."""
@@ -211,5 +226,5 @@ class Host(Protocol):
     def note(self, name: str, event: str, text: str) -> None:
         """Record an event of service `name` in the log and in the cluster history.
 
-        `event` is "started", "stopped", "stayed", "failed", "blocked", "fenced" or "unfenced".
+        `event` is "started", "stopped", "stayed", "failed", "interrupted", "blocked", "fenced" or "unfenced".
         """

@@ -674,6 +674,7 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
         yield unit, _Guard(name, host_files.guard_text(name, unit, watched=False))
     started = [unit for unit in scope.start_order if unit in scope.listed]
     previous = dict(zip(started[1:], started, strict=False))
+    jobs = scope.jobs()
     for unit, member in scope.members.items():
         if member.role >= Role.NEEDED or template_of(unit) not in scope.also_guarded:
             after = previous.get(unit, "")
@@ -689,6 +690,8 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
                 after=after,
                 mounts=scope.bindings.get(unit, ()),
                 outlasting=outlasting,
+                # A unit that the service needs runs at each of its starts anyway.
+                has_gate=bool(jobs.get(unit)) and member.role < Role.NEEDED,
             )
             yield unit, _Guard(name, text, outlasting)
 

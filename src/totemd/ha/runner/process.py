@@ -31,7 +31,6 @@ from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.model.memory import capacity_mib
 from totemd.ha.core.model.paths import DEFINITIONS, FLAG, ROOT
-from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
@@ -40,8 +39,8 @@ from totemd.ha.fencing.agent import call_stored
 from totemd.ha.host_files import HOST_ID as HOST_ID
 from totemd.ha.node_names import NodeNames
 from totemd.ha.runner import review, trials
+from totemd.ha.runner.activation.jobs import SharedJobs
 from totemd.ha.runner.activation.presence import Leftover, read_leftovers
-from totemd.ha.runner.activation.timers import SharedStamps
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.audits.surveyor import Surveyor
 from totemd.ha.runner.deadman import Deadman
@@ -91,12 +90,19 @@ _EVENTS: Final = {
     "stopped": "stopped service {}",
     "stayed": "kept service {}",
     "failed": "saw service {} fail",
+    "interrupted": "lost a run of service {}",
     "blocked": "could not stop service {}",
     "damaged": "found a fault in the data of service {}",
     "fenced": "fenced the owner of service {}",
     "unfenced": "could not free service {}",
 }
-_KINDS: Final = {"fenced": "stopped", "unfenced": "blocked", "damaged": "failed", "stayed": "started"}
+_KINDS: Final = {
+    "interrupted": "failed",
+    "fenced": "stopped",
+    "unfenced": "blocked",
+    "damaged": "failed",
+    "stayed": "started",
+}
 """The history has no kinds of event of their own for these."""
 
 
@@ -182,7 +188,7 @@ class RunnerProcess:
             self._obey,
         )
         self._to_kill: list[Footprint] = []
-        self._stamps = SharedStamps(self.write)
+        self._jobs = SharedJobs(self, self._inquiries.cluster_version)
         scheduler = Scheduler(tasks, self._log_rate_limited)
         for source in (WatchdogWatch(watchdog), *all_hazards()):
             scheduler.add(source)
@@ -193,14 +199,13 @@ class RunnerProcess:
             scheduler,
             self._kill,
             deadman,
-            self._stamps,
+            self._jobs,
             self._workload_changed,
             self._inquiries.publish_log,
             self._standbys,
             _log,
             self.note,
             self._partner,
-            self._reports,
             self._note_ending,
             Vetter(self._inventory, self._network, self._inquiries.cluster_version, tasks),
             is_virtual=is_virtual,
@@ -236,7 +241,7 @@ class RunnerProcess:
     async def run(self) -> None:
         """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
         self._leftovers = await retry_in_thread(read_leftovers, essential=True)
-        for part in (self._names, self._files, self._inventory, self._network, self._inquiries, self._stamps):
+        for part in (self._names, self._files, self._inventory, self._network, self._inquiries, self._jobs):
             self._tasks.start_soon(part.run)
         for task in (self._poll, self._wait_for_signal, self._serve_restart_notices):
             self._tasks.start_soon(task)
@@ -436,9 +441,6 @@ class RunnerProcess:
         service = self._runner.services.get(name)
         return service.partner() if service else Partner()
 
-    def _reports(self, name: str) -> list[Fitness]:
-        return self._snapshot.reports_on(name) if self._snapshot else []
-
     def _stored(self, name: str) -> Definition:
         return self._runner.services[name].definition
 
@@ -486,7 +488,7 @@ class RunnerProcess:
                 self._log_rate_limited(
                     f"ignoring the shared file {path}: it is empty, or users other than root can change it"
                 )
-        self._stamps.observe(files)
+        self._jobs.observe(self._snapshot)
         for name, workload in self._workloads.items():
             workload.note_record(self._snapshot.owners.get(name))
         self._runner.observe(self._snapshot, read_at, now)

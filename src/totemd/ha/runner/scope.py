@@ -116,6 +116,21 @@ class Scope:
         leads_on = any(other in self.members and not other.endswith(".mount") for other in unit.pulls)
         return unit.is_task and name in self.listed and name in self.start_order and not leads_on
 
+    def jobs(self) -> dict[str, list[str]]:
+        """Return the members that a timer, path or socket starts, each with its timers."""
+        jobs: dict[str, list[str]] = {}
+        for name, member in sorted(self.members.items()):
+            for job in member.unit.triggers:
+                started = self.members.get(job)
+                if started is None or started.unit.kind != "service" or started.unit.is_template:
+                    continue
+                if member.unit.kind == "timer":
+                    jobs.setdefault(job, []).append(name)
+                # The end of any other member is a failure of the service.
+                elif started.role is Role.ON_DEMAND:
+                    jobs.setdefault(job, [])
+        return jobs
+
     def reach(self, names: Iterable[str], edges: Callable[[Unit], Iterable[str]]) -> set[str]:
         """Return these members, and all to which the edges lead from them."""
         found: set[str] = set()
@@ -136,9 +151,7 @@ class Scope:
         """Return the members that stay active when the service restarts, because these have failed or for no unit."""
         if self.has_former_members or not self.storage.isdisjoint(failed):
             return set()
-        # Only its own start lets a persistent timer make up a job that the guard has skipped meanwhile.
-        earlier = {name for name in self.started_before(failed) if not self.members[name].unit.is_persistent}
-        kept = self.storage | earlier
+        kept = self.storage | self.started_before(failed)
         # systemd passes a stop on, and a trigger must not go on starting a unit that its guard holds back.
         kept -= self.reach(
             {*failed, *(self.members.keys() - kept)}, lambda unit: (*unit.dependents, *unit.triggered_by)

@@ -222,6 +222,10 @@ class Systemd:
         """Queue a stop job, even while systemd is silent. Only the state afterwards tells whether it has worked."""
         self._bus.send(MANAGER, "StopUnit", "ss", name, mode)
 
+    async def signal(self, name: str, number: int) -> None:
+        """Send a signal to a unit's main process."""
+        await self._bus.call(MANAGER, "KillUnit", "ssi", name, "main", int(number))
+
     async def power_off(self) -> None:
         """Begin what `systemctl poweroff` does."""
         await self._bus.call(MANAGER, "StartUnit", "ss", "poweroff.target", "replace-irreversibly")

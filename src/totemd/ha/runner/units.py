@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from totemd.ha.accounts import Account
 from totemd.ha.core.model.templates import Payload, instance_of, payload_of
-from totemd.ha.host_files import HOLD_PREFIX
+from totemd.ha.host_files import GATE_PREFIX, HOLD_PREFIX
 
 PROBE: Final = "totemdprobe"
 """systemd cannot load a template, so this instance stands in for it."""
@@ -85,7 +85,8 @@ class Unit:
 
     def __init__(self, properties: Mapping[str, Any]) -> None:
         def names(*keys: str) -> tuple[str, ...]:
-            return tuple(sorted({name for key in keys for name in properties.get(key, ()) if PROBE not in name}))
+            found = {name for key in keys for name in properties.get(key, ())}
+            return tuple(sorted(name for name in found if not (PROBE in name or name.startswith(GATE_PREFIX))))
 
         self.name: str = properties["Id"].replace(f"@{PROBE}.", "@.")
         self.kind = self.name.rpartition(".")[2]
@@ -118,7 +119,7 @@ class Unit:
         self.successors = names("OnSuccess")
         self.triggered_by = names("TriggeredBy")
         self.triggers = names("Triggers")
-        self.is_persistent = bool(properties.get("Persistent"))
+        self.has_gate = any(name.startswith(GATE_PREFIX) for name in properties.get("Requires", ()))
         if properties.get("Accept"):
             self.triggers = (f"{self.name.removesuffix('.socket').partition('@')[0]}@.service",)
 
@@ -131,6 +132,7 @@ class Unit:
         self.remains = bool(properties.get("RemainAfterExit"))
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
         self.start_timeout_s = _timeout_s(properties, "TimeoutStartUSec")
+        self.run_limit_s = self.start_timeout_s if self.type == "oneshot" else _timeout_s(properties, "RuntimeMaxUSec")
         self.stop_timeout_s = _timeout_s(properties, "TimeoutStopUSec")
         self.kill_mode: str = properties.get("KillMode", "")
         self.starts = _commands(properties, "ExecStart")

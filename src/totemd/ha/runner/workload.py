@@ -11,7 +11,7 @@ from totemd.ha.core.model.definitions import Definition, Resources, same_resourc
 from totemd.ha.core.model.observation import CLEAR, Observation, combine, present
 from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
-from totemd.ha.core.ports import Purpose
+from totemd.ha.core.ports import Purpose, RunningJob
 from totemd.ha.runner import escapes
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import OUTCOMES, PHASES, Parts, Phase
@@ -140,6 +140,13 @@ class SystemdWorkload:
     def transfer(self) -> Transfer:
         return self.guests.transfer
 
+    @property
+    def running_job(self) -> RunningJob | None:
+        return self._parts.jobs.running
+
+    def hold_jobs(self, *, is_held: bool) -> None:
+        self._parts.jobs.hold(is_held=is_held)
+
     def configure(self, definition: Definition) -> None:
         self._follower.configure(definition)
         if definition.revision != self.revision:
@@ -147,6 +154,7 @@ class SystemdWorkload:
         if definition.resources != self.definition.resources:
             self._readdresser.wanted = None
         self.definition = definition
+        self._parts.jobs.wake()
         self._vetting.update()
         self._name_payloads()
         self._observer.show()
@@ -232,7 +240,7 @@ class SystemdWorkload:
         self._host.inventory.unsubscribe(self._name)
         self._observer.close()
         self._parts.units.follow(Scope())
-        self._parts.timers.follow(Scope())
+        self._parts.jobs.follow(Scope())
         self._parts.addresses.close()
         self._follower.close()
         self._phase_scope.cancel()
@@ -291,7 +299,7 @@ class SystemdWorkload:
         if not is_new:
             return
         parts.units.follow(scope)
-        parts.timers.follow(scope)
+        parts.jobs.follow(scope)
         self._observer.follow(scope)
         self._describe_units()
         self._changed()
@@ -361,6 +369,7 @@ class SystemdWorkload:
         """End the present phase at the core's request."""
         assert state in (State.STARTING, State.STOPPING)
         self.state = state
+        self._parts.jobs.wake()
         self._readdresser.wanted = None
         self._observer.show()
         self._phase_scope.cancel()
@@ -392,6 +401,8 @@ class SystemdWorkload:
             with SHORTAGES.tolerated():
                 self.started_versions = drivers.started_versions(parts.units.payloads.units)
         self._vetting.note_look()
+        if state is not self.state:
+            parts.jobs.wake()
         self.state = state
         self.detail = detail[:REASON_LENGTH_MAX]
         if seen is not None:
@@ -423,7 +434,7 @@ class SystemdWorkload:
         try:
             async with trio.open_nursery() as tasks:
                 tasks.start_soon(self._follower.run)
-                tasks.start_soon(self._parts.timers.run)
+                tasks.start_soon(self._parts.jobs.run, lambda: (self.definition, self.state), self._parts.log)
                 tasks.start_soon(self._parts.units.supervised.tracker.kill_on_request)
                 while not self.closed:
                     with trio.CancelScope() as self._phase_scope:
@@ -464,6 +475,6 @@ class SystemdWorkload:
     async def _stop(self) -> None:
         parts = self._parts
         if not (self._stopper.purpose is Purpose.DEADLINE or parts.presence.is_killed):
-            await parts.timers.settle()
+            await parts.jobs.settle()
         state, detail = await self._stopper.run(self.definition, self.guests, parts.environment.variables)
         await self.enter(state, detail, CLEAR if state is State.STOPPED else None)

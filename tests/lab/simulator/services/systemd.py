@@ -167,6 +167,7 @@ class SimulatedWorkload:
     abandoned = False
     is_excused = False
     lacks_mount = False
+    running_job = None
     started_versions = ()
     overdue_s = 0.0
     start_timeouts_s = 0.0
@@ -322,6 +323,9 @@ class SimulatedWorkload:
         self.stop_ends_by = self._systemd.now + STOP_MARGIN_S
         self._halts = True
         self._later(JOB_S, self._examine)
+
+    def hold_jobs(self, *, is_held: bool) -> None:
+        """Simulated services have no jobs."""
 
     def interrupt_migration(self) -> None:
         """The refusal is on its way."""

@@ -1,7 +1,8 @@
 """Run generated services and events on booted hosts, and judge them from outside. Needs root.
 
 Each round has the next seed and a new cluster, and ends at its first violation. Exits with 1 if any round fails.
-In two rounds of four, hosts have their own disks and run out of memory, tasks or descriptors.
+A scheduled job logs its runs meanwhile. In two rounds of four,
+hosts have their own disks and run out of memory, tasks or descriptors.
 With --disk, each round instead has one of these servers on a shared disk, and a client that writes to it.
 With --management, each round combines console, firewall, witness, services and changed nodes, sends operations through
 the CLI and the API with lost replies and repeats, and restores a backup in another subnet.
@@ -36,7 +37,7 @@ from subprocess import TimeoutExpired
 from totemd_lab.booted import Image
 from totemd_lab.booted.hardware import REQUIREMENTS, can_limit
 from totemd_lab.builds import snapshot
-from totemd_lab.failover import pressure, rounds
+from totemd_lab.failover import jobs, pressure, rounds
 from totemd_lab.failover.edits import rounds as edit_rounds
 from totemd_lab.failover.edits.files import EDITS
 from totemd_lab.failover.graphs import SHAPES
@@ -72,12 +73,20 @@ def _parse() -> argparse.Namespace:
     tools = f"let the hosts' own tools act on all workloads, or on some of: {', '.join(WORKLOADS)}"
     parser.add_argument("--host-tools", nargs="*", choices=[*WORKLOADS, PAYLOADS], metavar="NAME", help=tools)
     modes += f"; with --host-tools: {', '.join(TOOL_STEPS)}; with --latent: {', '.join(latent_rounds.EVENTS)}"
-    events = [*STEPS, f"{shortages}; {modes}"]
+    events = [*STEPS, *jobs.EVENTS, f"{shortages}; {modes}"]
     for flag, names, shown in (
         ("--shape", [*SHAPES], [*SHAPES]),
         (
             "--event",
-            [*STEPS, *pressure.EVENTS, *DISK_STEPS, *MANAGEMENT_STEPS, *TOOL_STEPS, *latent_rounds.EVENTS],
+            [
+                *STEPS,
+                *jobs.EVENTS,
+                *pressure.EVENTS,
+                *DISK_STEPS,
+                *MANAGEMENT_STEPS,
+                *TOOL_STEPS,
+                *latent_rounds.EVENTS,
+            ],
             events,
         ),
         ("--disk", [*SERVERS], [*SERVERS]),
@@ -111,7 +120,8 @@ def _parse() -> argparse.Namespace:
     if arguments.latent is not None:
         _check_latent(parser, arguments)
         return arguments
-    suited = MANAGEMENT_STEPS if arguments.management else DISK_STEPS if arguments.disk else [*STEPS, *pressure.EVENTS]
+    plain = [*STEPS, *jobs.EVENTS, *pressure.EVENTS]
+    suited = MANAGEMENT_STEPS if arguments.management else DISK_STEPS if arguments.disk else plain
     with_tools = arguments.host_tools is not None
     if with_tools:
         suited = TOOL_STEPS
@@ -133,7 +143,7 @@ def _parse() -> argparse.Namespace:
         parser.error("--users and --stop-seconds need --disk")
     elif not arguments.management and not with_tools and not can_limit():
         lack = f"shortages need {REQUIREMENTS}"
-        if arguments.pressure or set(arguments.event) - set(STEPS):
+        if arguments.pressure or set(arguments.event) & set(pressure.EVENTS):
             parser.error(lack)
         print(f"Drawing no pressure faults: {lack}")
         arguments.pressure = False

@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from totemd_lab.booted import Image
-from totemd_lab.failover import graphs, pressure, steps
+from totemd_lab.failover import graphs, jobs, pressure, steps
 from totemd_lab.failover.debian import MANAGERS, DebianServers
 from totemd_lab.judges.services import Judge
 
@@ -37,9 +37,11 @@ def draw(
     """Draw a round. The other arguments replace what the seed would choose.
 
     An even seed and its successor share all kinds of event between them. Every fifth seed has a crowd of slow services.
+    A scheduled job runs beside the other services, unless only other `events` are asked for.
     A round that is `starved` has mostly pressure events instead, a power cut, a mount and a check command.
     """
     random = Random(seed)
+    job_events = [event for event in events if event in jobs.EVENTS] if events else [*jobs.EVENTS][seed % 2 :: 2]
     managers = random.sample([*MANAGERS, random.choice(MANAGERS)], 3)
     drawn_shapes = random.sample(list(graphs.SHAPES), 6)
     if starved:
@@ -54,8 +56,15 @@ def draw(
     # The crowd is on one node only until its first failover.
     planned = [("busy-cut", service) for service in slow[:1]]
     for event in events or Random(seed // 2).sample(list(steps.STEPS), len(steps.STEPS))[seed % 2 :: 2]:
+        if event in jobs.EVENTS:
+            continue
         if suitable := [service for service in services if steps.applies(event, service)]:
             planned.append((event, random.choice(suitable)))
+    if job_events:
+        timed = Random(f"{seed}/jobs")
+        slow.append(jobs.draw_service(timed))
+        for index, event in enumerate(job_events):
+            planned.insert(len(planned) if events and not starved else 2 * index + 1, (event, slow[-1]))
     return Round(seed, managers, services + slow, planned)
 
 
@@ -100,8 +109,11 @@ def play(
             if time.monotonic() > deadline:
                 return index
             random = Random(f"{drawn.seed}/{index}")
-            if event in pressure.EVENTS:
+            if event in jobs.EVENTS:
+                jobs.apply(judge, event, service)
+            elif event in pressure.EVENTS:
                 pressure.apply(judge, event, service, random, figures or pressure.Figures())
             else:
                 steps.apply(judge, event, service, random)
+            jobs.check(judge)
     return len(drawn.events)

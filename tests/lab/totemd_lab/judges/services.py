@@ -38,6 +38,7 @@ Kind = Literal[
     "damaged disk",
     "wrong node",
     "acted twice",
+    "lost run",
     "other result",
     "shut out",
     "false ready",

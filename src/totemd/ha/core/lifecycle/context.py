@@ -7,6 +7,7 @@ from totemd.ha.core.guests.arrival import Arrival
 from totemd.ha.core.guests.departure import Departure
 from totemd.ha.core.lifecycle.examination import Examination
 from totemd.ha.core.lifecycle.failback import Failback
+from totemd.ha.core.lifecycle.job_wait import RunWait
 from totemd.ha.core.lifecycle.legacy import Legacy
 from totemd.ha.core.lifecycle.requests import Requests
 from totemd.ha.core.lifecycle.succession import Succession
@@ -83,6 +84,7 @@ class Context:
         self.incidents = Incidents(self.timer)
         self.followed = FollowedCheck(self.timer)
         self.failback = Failback(self.nodeid, self.timer)
+        self.job_wait = RunWait(self.timer)
         self.requests = Requests(definition, self.timer)
         self.legacy = Legacy()
         self.departure = Departure(process, name, self.copy, self.incidents, self.timer)

@@ -40,7 +40,8 @@ class Failback:
         # Two bad nodes must not clear each other's count, so it holds for any target.
         has_left = found is not None and found.failback_to != self._nodeid
         tries = min(found.failbacks, len(DELAYS_S) - 1) if found and self._target and has_left else 0
-        self.due = Stop(Purpose.MOVE, placement.reason_to_move) if self._outranked.reached(DELAYS_S[tries]) else None
+        is_due = self._outranked.reached(DELAYS_S[tries])
+        self.due = Stop(Purpose.MOVE, placement.reason_to_move, is_planned=True) if is_due else None
         self.remark = ""
         if tries:
             self.remark = f"; a move to a better node waits {DELAYS_S[tries] / 60:g} min, because the last did not last"

@@ -124,23 +124,32 @@ class Leaving:
         context = self._context
         is_pinned = context.is_pinned
         if context.is_other_node(context.placement.target) and not is_pinned:
-            return Stop(Purpose.MOVE, reasons.MOVED)
+            return Stop(Purpose.MOVE, reasons.MOVED, is_planned=True)
         if situation.leaving:
             return self._because(situation.leaving.purpose, situation.leaving.reason)
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
         problem = report.problem(context) if context.state in IDLE else context.incidents.problem
         ban = "" if is_pinned else context.placement.eligibility.ban(context.nodeid)
         if obstacle := ban or problem or context.followed.failure:
-            return self._because(Purpose.MOVE, obstacle)
+            return replace(self._because(Purpose.MOVE, obstacle), is_planned=obstacle == ban)
         if self._resignation or is_pinned:
             return self._resignation
         if self._retreat.due:
             return self._because(Purpose.MOVE, self._retreat.due.evidence)
         return context.failback.due
 
-    def is_put_off(self, stop: Stop, situation: Situation) -> bool:
-        """Return whether a shutdown waits for other hosts to follow, or for a service that needs this one."""
+    def wait_for_jobs(self, situation: Situation) -> None:
         context = self._context
+        works = context.state is State.RUNNING and not (context.incidents.problem or context.followed.failure)
+        # A runner that is told to exit may have little time.
+        may_wait = works and context.operates(situation) and not situation.leaving
+        context.job_wait.update(context.workload, self.reason(situation) if may_wait else None)
+
+    def is_put_off(self, stop: Stop, situation: Situation) -> bool:
+        """Return whether a stop waits: for a job, for other hosts to follow, or for a service that needs this one."""
+        context = self._context
+        if context.job_wait.remark and not context.departure.is_active:
+            return True
         if stop.purpose is not Purpose.SHUTDOWN or context.departure.is_active:
             return False
         dependents = context.placement.dependents

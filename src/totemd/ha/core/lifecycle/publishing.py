@@ -63,7 +63,7 @@ def published(context: Context) -> tuple[State, str]:
 def _progress(context: Context) -> tuple[State, str]:
     """Return the same for a service that this runner starts, runs or stops."""
     copy = context.copy
-    if remark := context.departure.remark:
+    if remark := context.departure.remark or context.job_wait.remark:
         return State.RUNNING, remark
     match copy.state:
         case State.RUNNING if context.followed.failure:
@@ -107,6 +107,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
         ran_on=me.nodeid if is_running else last.ran_on,
         ran_with=readdressing.setup_to_publish(context) if is_running else last.ran_with,
         migration=context.migration,
+        awaits_job=bool(context.job_wait.remark),
         is_unproven=state is State.BLOCKED and not blame.is_proven(context),
     )
 

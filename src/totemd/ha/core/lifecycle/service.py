@@ -271,6 +271,7 @@ class Service:
         context = self._context
         assert context.timer.now == now
         self._pass_deadline()
+        self._leaving.wait_for_jobs(situation)
         if now >= self.ownership.stop_at:
             context.begin_stop(_NO_QUORUM if context.is_owner else UNASSIGNED)
         elif context.operates(situation):

@@ -11,6 +11,6 @@ The totemd-services process on each node writes the state:
 - owners/NAME: which node may run the service now (`OwnerRecord`).
 - nodes/ID: which services the node is able to run (`NodeReport`).
 - nodes/changes/ID-NUMBER: what has changed since that report (`Amendment`).
-- nodes/timers: when each persistent timer last started its job (`Stamps`).
+- nodes/timers: the last run of each job, and up to when its schedule is served (`JobRecords`).
 - nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root and on-call tokens.
 """

@@ -1,52 +1,89 @@
-"""The last run of a job that a timer, path or socket starts."""
+"""The record of each job that a timer, path or socket starts (OWN-50).
 
-from collections.abc import Iterable
+Times are microseconds since 1970, by the clock of the node that wrote them, and 0 means never.
+"""
+
+from collections.abc import Collection, Iterable
 from typing import Final
 
+from totemd.ids import NodeId
 from totemd.record import record, replace
 
 SUCCESS: Final = "success"
 RUNNING: Final = "running"
 SKIPPED: Final = "skipped"
 """A condition of the unit did not hold."""
-UNKNOWN: Final = "unknown"
-"""The run was last seen running, and the service has stopped on its node since."""
-AHEAD_MAX_US: Final = 60 * 10**6
-"""A run that is further in the future comes from a wrong clock. It would hide all runs until then."""
+POSTPONED: Final = "postponed"
+"""The service stopped between the commit and the start, so the run is still owed."""
+INTERRUPTED: Final = "interrupted"
+"""The run was killed, or its node has lost the service without recording an end."""
 
 
 @record
-class JobRun:
-    trigger: str
-    job: str
-    started_us: int
-    """In microseconds since 1970, by the clock of the node that ran it."""
-    result: str
+class Run:
+    started_us: int = 0
+    result: str = ""
     """One of the words above, or systemd's for a failure, such as "exit-code", "timeout" or "dependency"."""
     exit_status: int = 0
     """With "exit-code", the status of the main command."""
+    nodeid: NodeId = 0
+    ticket: str = ""
+    """Identifies the run on its node, also to a later runner."""
+    served_before_us: int = 0
+    """The value of `JobRecord.served_us` that a postponement brings back."""
 
     @property
     def has_failed(self) -> bool:
-        return self.result not in (SUCCESS, RUNNING, SKIPPED, UNKNOWN)
-
-    @property
-    def has_result(self) -> bool:
-        return self.result not in (RUNNING, UNKNOWN)
-
-    @property
-    def outcome(self) -> str:
-        """The result, for people."""
-        return f"exit status {self.exit_status}" if self.exit_status else self.result
-
-    def left_behind(self) -> "JobRun":
-        """Return the run as it counts when its node no longer follows it."""
-        return replace(self, result=UNKNOWN) if self.result == RUNNING else self
-
-    def has_happened(self, now_us: int) -> bool:
-        return self.started_us <= now_us + AHEAD_MAX_US
+        return self.result not in ("", SUCCESS, RUNNING, SKIPPED, POSTPONED)
 
 
-def latest_runs(runs: Iterable[JobRun]) -> dict[str, JobRun]:
-    """Return the latest of these runs for each trigger. Of several reports on one run, one with a result wins."""
-    return {run.trigger: run for run in sorted(runs, key=lambda run: (run.started_us, run.has_result))}
+@record
+class JobRecord:
+    service: str
+    job: str
+    timers: tuple[str, ...] = ()
+    served_us: int = 0
+    """No moment of the timers' calendars up to this time may start the job again."""
+    since: int = 0
+    """The request that started the service, if each run since then was committed. Only then is a missed one owed."""
+    last: Run = Run()
+    failure: Run = Run()
+    """The latest run that has failed, until a later one succeeds."""
+
+    def with_run(self, run: Run) -> "JobRecord":
+        """Return the record with a new run, or with news about the last one."""
+        failure = self.failure
+        if run.has_failed:
+            failure = run
+        elif run.result == SUCCESS or run.ticket == failure.ticket:
+            failure = Run()
+        served_us = run.served_before_us if run.result == POSTPONED else self.served_us
+        return replace(self, served_us=served_us, last=run, failure=failure)
+
+
+@record
+class Stamp:
+    service: str
+    timer: str
+    at_us: int
+
+
+@record
+class JobRecords:
+    """The shared file. Release 0.6 drops `jobs` when it writes."""
+
+    jobs: tuple[JobRecord, ...] = ()
+    stamps: tuple[Stamp, ...] = ()
+
+    def including(self, new: Iterable[JobRecord], services: Collection[str]) -> "JobRecords":
+        """Return the file with these records, and without those of removed services."""
+        jobs = {one.job: one for one in self.jobs}
+        stamps = {one.timer: one for one in self.stamps}
+        for one in new:
+            jobs[one.job] = one
+            # Release 0.6 reads this; it goes with the next release.
+            stamps |= {timer: Stamp(one.service, timer, one.served_us) for timer in one.timers}
+        return JobRecords(
+            tuple(one for one in jobs.values() if one.service in services),
+            tuple(one for one in stamps.values() if one.service in services),
+        )

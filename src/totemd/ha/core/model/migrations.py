@@ -4,7 +4,7 @@ Only confirmed payloads are converted on disk. A write to an owner record would 
 a node itself writes its report. Otherwise `decode` suffices: it ignores unknown keys, and a missing one is the default.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from totemd.ha.core.model import warning_kinds as kinds
@@ -12,6 +12,7 @@ from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.job_runs import JobRecord, JobRecords
 from totemd.ha.core.model.observation import Ability, Activity
 from totemd.ha.core.model.payload_names import PayloadName, parse_valid
 from totemd.ha.core.model.reports import Fitness, ManagedUnit
@@ -49,6 +50,13 @@ def _problem_of(entry: Fitness) -> Condition:
     is_blind = seen.activity is Activity.UNKNOWN and entry.problem == seen.evidence
     is_in_doubt = seen.ability is Ability.UNKNOWN and entry.problem == seen.obstacle
     return Condition(kind, "", entry.problem, Effect.BARS, is_certain=not (is_blind or is_in_doubt))
+
+
+def job_record(stored: JobRecords, service: str, job: str, timers: Sequence[str]) -> JobRecord:
+    """Return a job's record. Release 0.6 writes only stamps: when each persistent timer has last fired."""
+    found = next((one for one in stored.jobs if one.job == job), JobRecord(service, job))
+    served_us = max([found.served_us, *(stamp.at_us for stamp in stored.stamps if stamp.timer in timers)])
+    return replace(found, service=service, timers=tuple(timers), served_us=served_us)
 
 
 def lacks_setup(record: OwnerRecord) -> bool:

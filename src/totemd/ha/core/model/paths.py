@@ -12,6 +12,7 @@ NODES: Final = reserved.NODES
 FENCE_DEVICES: Final = reserved.FENCE_DEVICES
 POLICY: Final = f"{ROOT}/policy"
 LOGS: Final = f"{NODES}/logs"
+JOBS: Final = f"{NODES}/timers"
 AMENDMENTS: Final = f"{NODES}/changes"
 INQUIRIES: Final = reserved.INQUIRIES
 """Nothing writes here any more, but stored trees and backups may still have questions to the runners."""

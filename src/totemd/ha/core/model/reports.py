@@ -3,7 +3,6 @@
 from typing import Final
 
 from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.job_runs import JobRun
 from totemd.ha.core.model.observation import UNEXAMINED, Ability, Activity
 from totemd.ha.core.model.templates import payload_of
 from totemd.ha.core.model.warning_kinds import kind_of
@@ -122,8 +121,6 @@ class Exposure:
     """The memory that the definitions of the service's guests ask for."""
     ruled_out: tuple[str, ...] = ()
     """The ids of conditions with the effect LEAVES that the node has looked for, and is sure not to have."""
-    jobs: tuple[JobRun, ...] = ()
-    """The last runs that the node knew of when it last had the service."""
     unloadable_runs: tuple[str, ...] = ()
     """The latest runs of the service's guests whose memory the node has failed to load."""
     account_ids: tuple[AccountId, ...] = ()

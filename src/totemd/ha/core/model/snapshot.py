@@ -9,8 +9,18 @@ from typing import TypeAlias
 from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.model.contradictions import contradictions, has_run_with, with_dependents
 from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, validate_name
+from totemd.ha.core.model.job_runs import JobRecords
 from totemd.ha.core.model.migrations import with_conditions, without_former_warnings
-from totemd.ha.core.model.paths import AMENDMENTS, DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, amendment_path
+from totemd.ha.core.model.paths import (
+    AMENDMENTS,
+    DEFINITIONS,
+    FENCE_DEVICES,
+    JOBS,
+    NODES,
+    OWNERS,
+    POLICY,
+    amendment_path,
+)
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import Amendment, DeviceReport, Fitness, NodeReport
 from totemd.ids import NodeId
@@ -19,7 +29,7 @@ from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import replace
 
-Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
+Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice | JobRecords
 
 
 def _upgraded(entry: Fitness) -> Fitness:
@@ -46,6 +56,8 @@ class ParsedFile:
         try:
             if path == POLICY:
                 self.document = decode(Policy, data)
+            elif path == JOBS:
+                self.document = decode(JobRecords, data)
             elif directory == OWNERS:
                 self.document = decode(OwnerRecord, data)
             elif directory == NODES and self.name.isdigit():
@@ -85,6 +97,7 @@ class Snapshot:
         self._sources: dict[NodeId, list[ParsedFile]] = {}
         """The files that make up each report."""
         self.policy = Policy()
+        self.jobs = JobRecords()
         self.fence_devices: dict[NodeId, FenceDevice] = {}
         self.invalid: dict[str, str] = {}
         """An error message for each file that failed to parse or validate, by path."""
@@ -192,6 +205,8 @@ class Snapshot:
         elif isinstance(document, NodeReport):
             self.reports[int(name)], self.fitness[int(name)] = document, file.fitness
             self._sources[int(name)] = [file]
+        elif isinstance(document, JobRecords):
+            self.jobs = document
         elif isinstance(document, Policy):
             self.policy = document
         elif isinstance(document, FenceDevice):

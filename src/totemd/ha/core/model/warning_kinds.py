@@ -22,6 +22,8 @@ UNVERIFIED: Final = "unverified"
 JOB_FAILED: Final = "job-failed"
 DEAD_FILES: Final = "dead-files"
 LOW_SPACE: Final = "low-space"
+ONE_RUN: Final = "/"
+"""In the subject of a warning about an interrupted run, this stands between the job and the time."""
 # The kinds of warning about a guest: it fails its trial, does not execute, writes to a live snapshot, or cannot leave.
 UNSTARTABLE: Final = "unstartable"
 PAUSED_GUEST: Final = "paused"
@@ -86,4 +88,4 @@ def kind_of(warning: str) -> str:
 def is_momentary(warning: str) -> bool:
     """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
     kinds = UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK, ADDRESS_TAKEN, NO_GUARD
-    return kind_of(warning) in kinds
+    return kind_of(warning) in kinds or (kind_of(warning) == JOB_FAILED and ONE_RUN in warning)

@@ -67,7 +67,6 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
                 listeners=exposure.listeners[:count],
                 mirrors=exposure.mirrors[:count],
                 ruled_out=exposure.ruled_out[: max(count, RULED_OUT_MIN)],
-                jobs=exposure.jobs[:count],
             ),
         )
     return short

@@ -1,1 +1,1 @@
-"""The parts of a service's start and stop: its record on the host, its timers' stamps, and the stop itself."""
+"""The parts of a service's start and stop: its record on the host, its jobs, and the stop itself."""

@@ -46,7 +46,6 @@ class Observer:
         # Of two failures, the earlier source's is reported.
         own = self.stalls, self.mounts, self.drbd, self.guests, parts.units.payloads, parts.units.supervised
         self._board = host.scheduler.board((*own, self.outside_work), results_changed)
-        self._reports = partial(host.reports, parts.name)
         self._has_scope = False
         self.seen = UNEXAMINED
         """The last look at the service's parts."""
@@ -84,7 +83,6 @@ class Observer:
                 units.states,
                 parts.systemd,
                 self.exposed,
-                self._reports,
             )
         )
 
@@ -118,6 +116,8 @@ class Observer:
         units = self._parts.units
         is_stopped = self._service.state is State.STOPPED
         inputs = [self._of_events, unseen(self._blindness, self.seen) if self._blindness else self.seen]
+        if conditions := self._parts.jobs.conditions:
+            inputs.append(Observation(conditions=conditions))
         for source, result in self._board.results.items():
             if is_stopped or source not in (units.payloads, self.outside_work):
                 inputs.append(result)

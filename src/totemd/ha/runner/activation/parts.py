@@ -9,8 +9,8 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import Observation
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner.activation.environment import Environment
+from totemd.ha.runner.activation.jobs import Jobs
 from totemd.ha.runner.activation.presence import Leftover, Presence
-from totemd.ha.runner.activation.timers import Timers
 from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.watches.shared_mount import MountNeed
@@ -87,7 +87,7 @@ class Parts:
         self.addresses = host.network.group(resources.addresses, resources.interface, self.units.wake)
         self.presence = Presence(resources, leftover, self.units, self.addresses, host.deadman)
         self.environment = Environment(name, self.presence.files)
-        self.timers = Timers(name, self.systemd, host.stamps, host.log)
+        self.jobs = Jobs(name, host.nodeid, self.systemd, host.jobs, partial(host.changed, name))
         self.mount_need = MountNeed(host.inventory.shared_mount, self.units)
 
     def log(self, text: str) -> None:

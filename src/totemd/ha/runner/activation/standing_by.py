@@ -26,7 +26,6 @@ class Standby:
     async def run(self) -> None:
         """Look until cancelled. Raises OSError."""
         if self._service.state is State.UNKNOWN:
-            await self._parts.timers.settle()
             await self._parts.units.payloads.wait_for_look()
         while True:
             await self._look()

@@ -83,7 +83,6 @@ class Starter:
             self._stopper.kept = units.scope.kept_in_restart(())
             if not await self._stopper.halt(self._service.definition):
                 raise OSError("the units with the previous fencing token did not stop")
-        await parts.timers.restore()
 
     async def _wait_for_mount(self) -> None:
         """Wait until the start has the mount of the shared files, if it needs it. Raise OSError to give up."""

@@ -1,0 +1,402 @@
+"""Connects the jobs of a service to their records in the shared files. `core.local.jobs` has the rules.
+
+A timer's job requires a unit of ours, its gate, whose start lasts until the runner sends it a signal. So the job waits
+outside its own sandbox and timeouts, and also while no runner is there.
+"""
+
+import calendar
+import re
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from math import inf
+from typing import Any, Final, NamedTuple
+
+import trio
+
+from totemd.client.errors import TotemdClientError
+from totemd.documents import encode_tersely
+from totemd.errors import OperatorError
+from totemd.ha import programs
+from totemd.ha.core.local.jobs import Action, JobState, Schedule, credible, decide, end_here, follow
+from totemd.ha.core.model.conditions import Condition
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.job_runs import INTERRUPTED, POSTPONED, RUNNING, SKIPPED, SUCCESS, JobRecord, JobRecords, Run
+from totemd.ha.core.model.migrations import job_record
+from totemd.ha.core.model.paths import DEFINITIONS, JOBS
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.warning_kinds import JOB_FAILED, ONE_RUN
+from totemd.ha.core.ports import Host, RunningJob
+from totemd.ha.host_files import GATE_SIGNAL, ServiceFiles, gate_of
+from totemd.ha.runner.bus import Silent
+from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.systemd import Systemd, UnitState
+from totemd.host.paths import path_exists
+from totemd.host.shortage.threads import in_thread
+from totemd.ids import NodeId
+from totemd.ownership.states import State
+from totemd.record import replace
+from totemd.releases import ClusterVersion, Release
+
+RETRY_S: Final = 1.0
+RECHECK_S: Final = 10.0
+"""The pause between attempts to catch up, and between looks at what causes no event."""
+SETTLE_S: Final = 2.0
+"""How long a stop waits for the last results to reach the shared files."""
+MOVE_WAIT_S: Final = 900.0
+"""How long a planned move waits for a job that has no limit of its own."""
+ANALYZE_S: Final = 10.0
+ENDS_MAX: Final = 64
+_PAUSE_S: Final = 0.05
+_KILLED: Final = (2, 3)
+"""The values of ExecMainCode for a death by a signal."""
+_ELAPSE: Final = re.compile(r"^ *(?:Next elapse|\(in UTC\)): (?:never|\w+ (\S+ \S+) UTC)$", re.MULTILINE)
+
+
+@lru_cache(maxsize=1024)
+def next_elapse_us(calendars: tuple[str, ...], after_us: int) -> float:
+    """Return the first moment of these calendars after a time, to the second. Raises OperatorError or OSError."""
+    base = f"--base-time=@{after_us // 10**6}.{after_us % 10**6:06}"
+    done = programs.run(["systemd-analyze", "calendar", base, "--", *calendars], ANALYZE_S)
+    moments = _ELAPSE.findall(done.output)
+    if done.status or not moments:
+        raise OperatorError(f"systemd-analyze cannot tell when a timer is due: {done.errors.strip()}")
+    seconds = (calendar.timegm(tuple(map(int, re.split("[- :]", text)))) for text in moments if text)
+    return min(seconds, default=inf) * 10**6
+
+
+def last_run(found: Mapping[str, Any], job_failure: str, nodeid: NodeId) -> Run:
+    """Return the last run that a job's properties show. `job_failure` is as in `UnitState`."""
+    started_us = found["InactiveExitTimestamp"]
+    tried_us = max(found["ConditionTimestamp"], found["AssertTimestamp"])
+    result = found["Result"]
+    rests = found["SubState"] == "exited" or found["SubState"].startswith("auto-restart")
+    if found["ActiveState"] not in ("inactive", "failed") and not rests:
+        result = RUNNING
+    elif not (started_us or tried_us):
+        return Run()
+    elif result == "exec-condition" or (tried_us > started_us and result != "start-limit-hit"):
+        result = "assert" if job_failure == "assert" else SKIPPED
+    elif result == SUCCESS and found["ExecMainCode"] in _KILLED:
+        result = INTERRUPTED
+    status = found["ExecMainStatus"] if result == "exit-code" else 0
+    at_us = max(started_us, tried_us)
+    return Run(at_us, result, status, nodeid, ticket=f"{nodeid}-{at_us}")
+
+
+class _Proposal(NamedTuple):
+    old: JobRecord
+    new: JobRecord
+
+
+class SharedJobs:
+    """The file of all jobs' records, and this host's changes that have yet to reach it."""
+
+    def __init__(self, host: Host, cluster_version: Callable[[], Awaitable[ClusterVersion]]) -> None:
+        self._host = host
+        self._cluster_version = cluster_version
+        self._stored = JobRecords()
+        self._version = 0
+        self._services: set[str] = set()
+        self._due = trio.Event()
+        self.proposals: dict[str, _Proposal] = {}
+        """By job. One is written only while the file has the record on which it is based."""
+        self.listeners: dict[str, Callable[[], object]] = {}
+        """By service, what to call when the file has changed."""
+        self.is_upgraded = False
+        """Whether no node can run release 0.6 any more, which starts jobs without a commit."""
+
+    def observe(self, snapshot: Snapshot) -> None:
+        """Take the services' files. They are read again between a claim and the start."""
+        prefix = f"{DEFINITIONS}/"
+        self._services = {path.removeprefix(prefix) for path in snapshot.versions if path.startswith(prefix)}
+        # A renamed service takes its jobs' records along.
+        self._services |= {stamp.service for stamp in snapshot.jobs.stamps if snapshot.user_of(stamp.timer)}
+        if (version := snapshot.versions.get(JOBS, 0)) != self._version:
+            self._version = version
+            self._stored = snapshot.jobs
+            self._notify()
+
+    def _notify(self) -> None:
+        self._due.set()
+        for wake in self.listeners.values():
+            wake()
+
+    def record(self, service: str, job: str, timers: Sequence[str]) -> JobRecord:
+        return job_record(self._stored, service, job, timers)
+
+    def propose(self, old: JobRecord, new: JobRecord) -> None:
+        """Replace this host's proposal for a job. There is none if both are equal."""
+        self.proposals.pop(old.job, None)
+        if new != old:
+            self.proposals[old.job] = _Proposal(old, new)
+            self._due.set()
+
+    async def run(self) -> None:
+        """Write the proposals until cancelled."""
+        while True:
+            with trio.move_on_after(inf if self.is_upgraded or not self.listeners else RECHECK_S):
+                await self._due.wait()
+            self._due = trio.Event()
+            if self.listeners and not self.is_upgraded:
+                with trio.move_on_after(RETRY_S), suppress(TotemdClientError):
+                    self.is_upgraded = (await self._cluster_version()).is_committed(Release(0, 7))
+                    if self.is_upgraded:
+                        self._notify()
+            if current := [one for one in self.proposals.values() if self._is_current(one.old)]:
+                await self._store(current)
+
+    def _is_current(self, old: JobRecord) -> bool:
+        return old.service in self._services and old == self.record(old.service, old.job, old.timers)
+
+    async def _store(self, proposals: Sequence[_Proposal]) -> None:
+        ended = trio.Event()
+        based_on = self._version
+
+        def done(version: int, _now: float) -> None:
+            for old, new in proposals:
+                if version and new.last.result == INTERRUPTED and new.last != old.last:
+                    self._host.note(new.service, "interrupted", self.failure_of(new).evidence)
+            ended.set()
+
+        data = encode_tersely(self._stored.including((one.new for one in proposals), self._services))
+        self._host.write(JOBS, data, based_on, done)
+        await ended.wait()
+        with trio.move_on_after(RETRY_S):
+            while self._version == based_on:
+                await trio.sleep(_PAUSE_S)
+
+    def failure_of(self, stored: JobRecord) -> Condition:
+        run = stored.failure
+        if run.result != INTERRUPTED:
+            cause = f"exit status {run.exit_status}" if run.exit_status else run.result
+            return Condition(JOB_FAILED, stored.job, f"{stored.job} has failed ({cause})")
+        # The id names the run, so that an acknowledgement does not cover the next one.
+        began = time.gmtime(run.started_us // 10**6)
+        subject = stored.job + ONE_RUN + time.strftime("%Y%m%dT%H%M%SZ", began)
+        where = f"on {self._host.label(run.nodeid)} at {time.strftime('%F %T UTC', began)}"
+        return Condition(JOB_FAILED, subject, f"the run of {stored.job} that began {where} was interrupted")
+
+
+class Jobs:
+    """The jobs of one service on this host. Their failure does not fail the service."""
+
+    def __init__(
+        self, service: str, nodeid: NodeId, systemd: Systemd, shared: SharedJobs, changed: Callable[[], object]
+    ) -> None:
+        """`changed()` is called when `conditions` or `running` has changed."""
+        self._service = service
+        self._nodeid = nodeid
+        self._systemd = systemd
+        self._shared = shared
+        self._changed = changed
+        self._scope = Scope()
+        self._jobs: Mapping[str, Sequence[str]] = {}
+        """Each job's timers."""
+        self._states: dict[str, UnitState] = {}
+        self._ends: dict[str, Run] = {}
+        """By ticket. systemd may forget a result before it can be written."""
+        self._opened: dict[str, str] = {}
+        """By job, the last ticket that has passed. A second signal could meet the next start."""
+        self._catch_up_at: dict[str, float] = {}
+        """By job, the earliest time for another attempt."""
+        self._due = trio.Event()
+        self._looks = 0
+        self._is_held = False
+        self.conditions: tuple[Condition, ...] = ()
+        self.running: RunningJob | None = None
+
+    def follow(self, scope: Scope) -> None:
+        """Replace the scope."""
+        for name, state in self._states.items():
+            self._systemd.unwatch(name, state)
+        if self._jobs:
+            del self._shared.listeners[self._service]
+        for job in self._jobs:
+            self._shared.proposals.pop(job, None)
+        self._scope = scope
+        self._jobs = scope.jobs()
+        names = {*self._jobs, *map(gate_of, self._jobs), *(timer for timers in self._jobs.values() for timer in timers)}
+        self._states = {name: self._systemd.watch(name, self.wake) for name in names}
+        if self._jobs:
+            self._shared.listeners[self._service] = self.wake
+        self._due.set()
+
+    def wake(self) -> None:
+        if self._jobs:
+            self._due.set()
+
+    def hold(self, *, is_held: bool) -> None:
+        if is_held != self._is_held:
+            self._is_held = is_held
+            self.wake()
+
+    async def settle(self) -> None:
+        """Wait briefly until the next owner can know all results."""
+        looks = self._looks
+        with trio.move_on_after(SETTLE_S):
+            # The first look may have begun before this call.
+            while self._jobs and (self._looks < looks + 2 or self._is_writing):
+                self.wake()
+                await trio.sleep(_PAUSE_S)
+
+    @property
+    def _is_owner(self) -> bool:
+        """Also before a new runner has adopted the service, and in maintenance."""
+        return path_exists(ServiceFiles(self._service).owner)
+
+    @property
+    def _is_writing(self) -> bool:
+        return not self._shared.proposals.keys().isdisjoint(self._jobs)
+
+    async def run(self, service: Callable[[], tuple[Definition, State]], log: Callable[[str], object]) -> None:
+        """Look after each event, until cancelled."""
+        last_error = ""
+        while True:
+            pause_s = RECHECK_S if self.conditions or self._catch_up_at else inf
+            with trio.move_on_after(RETRY_S if last_error or (self._jobs and self._is_writing) else pause_s):
+                await self._due.wait()
+            self._due = trio.Event()
+            errors = []
+            for job in self._jobs:
+                try:
+                    if job in self._jobs:
+                        await self._look(job, *service())
+                except (OSError, MemoryError, OperatorError) as error:
+                    errors.append(f"cannot follow the job {job}, whose next run waits: {error}")
+            if errors and errors[0] != last_error:
+                log(errors[0])
+            last_error = next(iter(errors), "")
+            self._publish(*service())
+            self._looks += 1
+            await trio.sleep(_PAUSE_S)
+
+    def _publish(self, definition: Definition, state: State) -> None:
+        conditions = []
+        running = []
+        for job, timers in self._jobs.items():
+            stored = self._shared.record(self._service, job, timers)
+            is_last_owner = not definition.started and stored.failure.nodeid == self._nodeid
+            if stored.failure.result and (state in (State.RUNNING, State.PAUSED) or is_last_owner):
+                conditions.append(self._shared.failure_of(stored))
+            last = stored.last
+            if last.result == RUNNING and last.nodeid == self._nodeid and last.ticket not in self._ends:
+                running.append(RunningJob(self._scope.members[job].unit.run_limit_s or MOVE_WAIT_S, job))
+        found = tuple(conditions), max(running, default=None)
+        if found != (self.conditions, self.running):
+            self.conditions, self.running = found
+            self._changed()
+
+    async def _look(self, job: str, definition: Definition, service_state: State) -> None:
+        timers = self._jobs[job]
+        stored = self._shared.record(self._service, job, timers)
+        runs_here = stored.last.result == RUNNING and stored.last.nodeid == self._nodeid
+        state = await self._state(job, runs_here=runs_here)
+        if runs_here and stored.last.ticket not in self._ends and (end := end_here(stored.last, state)):
+            self._note_end(end)
+        action = Action.NONE
+        if state.ticket and not (state.is_owner or state.is_up or state.last.result == RUNNING):
+            # Its commit may yet arrive.
+            self._note_end(Run(result=POSTPONED, ticket=state.ticket))
+            self._systemd.stop(gate_of(job))
+        new = follow(stored, state, self._ends)
+        if new == stored and state.is_owner and state.has_gate:
+            new = replace(stored, served_us=credible(stored.served_us, state.now_us))
+            schedule = await self._schedule(new, state.now_us, definition)
+            if state.ticket or (schedule and service_state is not State.STARTING):
+                new, action = decide(new, state, schedule or Schedule(since=stored.since, is_held=self._is_held))
+        if not definition.started:
+            new = replace(new, since=0)
+        if job in self._jobs:
+            self._shared.propose(stored, new)
+        if trio.current_time() >= self._catch_up_at.get(job, inf):
+            del self._catch_up_at[job]
+        if new == stored and action is not Action.NONE:
+            # From now on a planned move waits. A stop that has begun earlier has closed the guard.
+            self._publish(definition, service_state)
+            await self._act(action, stored, state)
+
+    def _note_end(self, run: Run) -> None:
+        self._ends[run.ticket] = run
+        if len(self._ends) > ENDS_MAX:
+            del self._ends[next(iter(self._ends))]
+
+    async def _state(self, job: str, *, runs_here: bool) -> JobState:
+        """Read the guard, the gate and the job, in the order in which a start passes them."""
+        gate = gate_of(job)
+        unit, gate_state = self._states[job], self._states[gate]
+        has_gate = self._scope.members[job].unit.has_gate
+        is_owner = self._is_owner
+        if not (is_owner or runs_here or (has_gate and not gate_state.is_down)):
+            return JobState(self._nodeid, time.time_ns() // 1000, is_owner=False)
+        ticket = ""
+        if has_gate and (await self._systemd.refresh([gate]))[gate] == "activating":
+            ticket = bytes(await self._systemd.get(gate, "Unit", "InvocationID")).hex()
+        found = await self._systemd.properties(job)
+        last = last_run(found, unit.job_failure, self._nodeid)
+        now_us = time.time_ns() // 1000
+        if not has_gate and unit.job_failure and not last.has_failed:
+            # The job may not have started, or may never rest for long enough to be seen as failed.
+            at_us = found["InactiveEnterTimestamp"] if last.result == RUNNING else now_us
+            last = Run(at_us, unit.job_failure, nodeid=self._nodeid, ticket=str(at_us))
+        return JobState(
+            self._nodeid,
+            now_us,
+            is_owner,
+            has_gate,
+            ticket="" if ticket == self._opened.get(job) else ticket,
+            is_queued=bool(found["Job"][0]),
+            is_up=found["ActiveState"] == "active",
+            lacks_dependency=unit.job_failure == "dependency",
+            last=last,
+        )
+
+    async def _schedule(self, stored: JobRecord, now_us: int, definition: Definition) -> Schedule | None:
+        """Return None if no timer is active."""
+        timers = [await self._systemd.properties(name) for name in stored.timers]
+        timers = [timer for timer in timers if timer["ActiveState"] == "active"]
+        if not timers:
+            return None
+        due = []
+        for timer in timers:
+            if calendars := tuple(text for _, text, _ in timer["TimersCalendar"]):
+                elapse_us = await in_thread(next_elapse_us, calendars, stored.served_us, abandon_on_cancel=True)
+                if elapse_us <= now_us:
+                    due.append(timer)
+        fired = [timer for timer in timers if timer["SubState"] == "running"]
+        since = definition.started_since or definition.request
+        return Schedule(
+            is_due=bool(due),
+            is_persistent=any(timer["Persistent"] for timer in due),
+            # A calendar can have fractions of a second.
+            will_fire=bool(fired) or any(_has_elapsed(timer, now_us + 10**6) for timer in timers),
+            has_fired=bool(fired) and all(_has_elapsed(one, now_us) or _has_only_calendars(one) for one in fired),
+            since=since if self._shared.is_upgraded or since == stored.since else 0,
+            is_held=self._is_held,
+        )
+
+    async def _act(self, action: Action, stored: JobRecord, state: JobState) -> None:
+        job = stored.job
+        if action is Action.OPEN:
+            await self._systemd.signal(gate_of(job), GATE_SIGNAL)
+            self._opened[job] = state.ticket
+        elif action is Action.CANCEL:
+            self._systemd.stop(gate_of(job))
+        elif action is Action.CATCH_UP and job not in self._catch_up_at:
+            self._catch_up_at[job] = trio.current_time() + RECHECK_S
+            try:
+                await self._systemd.start(job)
+            except Silent:
+                raise
+            except OSError:
+                run = Run(state.now_us, "refused", nodeid=self._nodeid, ticket=str(state.now_us))
+                self._shared.propose(stored, replace(stored.with_run(run), served_us=state.now_us))
+
+
+def _has_elapsed(timer: Mapping[str, Any], by_us: int) -> bool:
+    return any(0 < elapse_us <= by_us for _, _, elapse_us in timer["TimersCalendar"])
+
+
+def _has_only_calendars(timer: Mapping[str, Any]) -> bool:
+    return not (timer["TimersMonotonic"] or timer["OnClockChange"] or timer["OnTimezoneChange"])
