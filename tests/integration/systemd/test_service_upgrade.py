@@ -8,6 +8,7 @@ import pytest
 from totemd_lab import faults
 from totemd_lab.booted import NAMES
 from totemd_lab.builds import snapshot
+from totemd_lab.failover import jobs
 from totemd_lab.failover.debian import IPV4, IPV6
 from totemd_lab.failover.graphs import draw_service
 from totemd_lab.failover.rounds import judged
@@ -85,3 +86,24 @@ def test_services_fail_over_between_the_releases_during_an_upgrade_and_a_downgra
             # The third node keeps the previous release, so that the others can go back.
             fail_over(judge, first, third)
         fail_over(judge, third, second)
+
+
+def test_a_job_is_not_repeated_in_moves_between_the_releases(tmp_path):
+    service = jobs.draw_service(Random(0))
+    service.options = "--prefer hake"
+    service.files |= {name: f"{text}Persistent=true\n" for name, text in service.files.items() if ".timer" in name}
+    with ExitStack() as stack:
+        released = require_release(stack, PREVIOUS_RELEASE)
+        present = snapshot(stack, plain=True)
+        judge = stack.enter_context(judged(released, ["ifupdown"] * 3, tmp_path))
+        judge.add([service])
+        upgrade_node_by_node(judge, present, ["ling"])
+        # Each target has been the owner before, and so has an old stamp of its own.
+        judge.command("ling", f"totemctl service move {service.name} ling")
+        for target in ("hake", "ling", "hake"):
+            ended = len(jobs.logged(judge, "ended"))
+            judge.wait("not running", lambda ended=ended: "no run" * (len(jobs.logged(judge, "ended")) == ended), 45)
+            judge.command("ling", f"totemctl service move {service.name} {target}")
+            judge.watch(3)
+            jobs.check(judge)
+        assert {host for _, host in jobs.logged(judge, "ended")} == {"hake", "ling"}

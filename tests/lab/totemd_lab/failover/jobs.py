@@ -39,7 +39,7 @@ def draw_service(random: Random) -> Service:
     return Service(NAME, listed=["ledger.service", *timers], workers=["ledger.service"], files=files)
 
 
-def _lines(judge: Judge, word: str) -> list[tuple[int, str]]:
+def logged(judge: Judge, word: str) -> list[tuple[int, str]]:
     """Return when and where each run began that has logged this word."""
     found = []
     for host in judge.cluster.nodes:
@@ -51,7 +51,7 @@ def _lines(judge: Judge, word: str) -> list[tuple[int, str]]:
 
 def check(judge: Judge) -> None:
     """Raise Violation if a period has had two runs."""
-    runs = _lines(judge, "began")
+    runs = logged(judge, "began")
     counts = Counter(began // PERIOD_S for began, _ in runs)
     for period, count in counts.items():
         # A run that is caught up in the last moment may begin in the next period.
@@ -100,7 +100,7 @@ class Episode:
         self._cluster.wait_for_member(self._owner)
 
     def _has(self, word: str) -> bool:
-        return any(began >= self._due for began, _ in _lines(self._judge, word))
+        return any(began >= self._due for began, _ in logged(self._judge, word))
 
     def _wait_for_run(self) -> None:
         self._judge.watch(self._due - time.time())
@@ -121,7 +121,7 @@ class Episode:
             if self._has("ended") or (may_be_interrupted and self._is_named()):
                 break
             if time.time() > self._due + PERIOD_S - 1:
-                raise Violation("lost run", f"no run has ended since {self._due}: {_lines(self._judge, 'began')}")
+                raise Violation("lost run", f"no run has ended since {self._due}: {logged(self._judge, 'began')}")
             self._judge.watch(0.5)
         # A repeat would follow the start of the timer at once.
         self._judge.watch(2)

@@ -7,7 +7,7 @@ outside its own sandbox and timeouts, and also while no runner is there.
 import calendar
 import re
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from math import inf
@@ -22,7 +22,17 @@ from totemd.ha import programs
 from totemd.ha.core.local.jobs import Action, JobState, Schedule, credible, decide, end_here, follow
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.core.model.job_runs import INTERRUPTED, POSTPONED, RUNNING, SKIPPED, SUCCESS, JobRecord, JobRecords, Run
+from totemd.ha.core.model.job_runs import (
+    INTERRUPTED,
+    POSTPONED,
+    RUNNING,
+    SKIPPED,
+    SUCCESS,
+    JobRecord,
+    JobRecords,
+    Run,
+    Stamp,
+)
 from totemd.ha.core.model.migrations import job_record
 from totemd.ha.core.model.paths import DEFINITIONS, JOBS
 from totemd.ha.core.model.snapshot import Snapshot
@@ -103,7 +113,7 @@ class SharedJobs:
         self.proposals: dict[str, _Proposal] = {}
         """By job. One is written only while the file has the record on which it is based."""
         self.listeners: dict[str, Callable[[], object]] = {}
-        """By service, what to call when the file has changed."""
+        """By service, what to call when its records have changed."""
         self.is_upgraded = False
         """Whether no node can run release 0.6 any more, which starts jobs without a commit."""
 
@@ -115,13 +125,15 @@ class SharedJobs:
         self._services |= {stamp.service for stamp in snapshot.jobs.stamps if snapshot.user_of(stamp.timer)}
         if (version := snapshot.versions.get(JOBS, 0)) != self._version:
             self._version = version
-            self._stored = snapshot.jobs
-            self._notify()
+            old, self._stored = self._stored, snapshot.jobs
+            changed: set[JobRecord | Stamp] = {*old.jobs, *old.stamps}
+            changed ^= {*snapshot.jobs.jobs, *snapshot.jobs.stamps}
+            self._notify(one.service for one in changed)
 
-    def _notify(self) -> None:
+    def _notify(self, services: Iterable[str]) -> None:
         self._due.set()
-        for wake in self.listeners.values():
-            wake()
+        for service in self.listeners.keys() & services:
+            self.listeners[service]()
 
     def record(self, service: str, job: str, timers: Sequence[str]) -> JobRecord:
         return job_record(self._stored, service, job, timers)
@@ -143,7 +155,7 @@ class SharedJobs:
                 with trio.move_on_after(RETRY_S), suppress(TotemdClientError):
                     self.is_upgraded = (await self._cluster_version()).is_committed(Release(0, 7))
                     if self.is_upgraded:
-                        self._notify()
+                        self._notify(self.listeners)
             if current := [one for one in self.proposals.values() if self._is_current(one.old)]:
                 await self._store(current)
 
