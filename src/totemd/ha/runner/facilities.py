@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 
 from totemd.ha.core.local.check_times import Standbys
 from totemd.ha.core.local.stalls import Partner
+from totemd.ha.core.model.reports import Fitness
 from totemd.ha.runner.activation.jobs import SharedJobs
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.deadman import Deadman
@@ -34,6 +35,7 @@ class Facilities:
     note: Callable[[str, str, str], object] = print
     """Records an event and its text in the history."""
     partner: Callable[[str], Partner] = lambda _name: Partner()
+    reports: Callable[[str], Sequence[Fitness]] = lambda _name: ()
     note_ending: Callable[[str, str], object] = lambda _name, _text: None
     """Adds the stop or kill of a container or guest to the history. It does not log, which could hold up a kill."""
     vetter: Vetter | None = None

@@ -31,6 +31,7 @@ from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.model.memory import capacity_mib
 from totemd.ha.core.model.paths import DEFINITIONS, FLAG, ROOT
+from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
@@ -206,6 +207,7 @@ class RunnerProcess:
             _log,
             self.note,
             self._partner,
+            self._reports,
             self._note_ending,
             Vetter(self._inventory, self._network, self._inquiries.cluster_version, tasks),
             is_virtual=is_virtual,
@@ -440,6 +442,9 @@ class RunnerProcess:
     def _partner(self, name: str) -> Partner:
         service = self._runner.services.get(name)
         return service.partner() if service else Partner()
+
+    def _reports(self, name: str) -> list[Fitness]:
+        return self._snapshot.reports_on(name) if self._snapshot else []
 
     def _stored(self, name: str) -> Definition:
         return self._runner.services[name].definition

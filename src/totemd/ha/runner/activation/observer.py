@@ -46,6 +46,7 @@ class Observer:
         # Of two failures, the earlier source's is reported.
         own = self.stalls, self.mounts, self.drbd, self.guests, parts.units.payloads, parts.units.supervised
         self._board = host.scheduler.board((*own, self.outside_work), results_changed)
+        self._reports = partial(host.reports, parts.name)
         self._has_scope = False
         self.seen = UNEXAMINED
         """The last look at the service's parts."""
@@ -83,6 +84,7 @@ class Observer:
                 units.states,
                 parts.systemd,
                 self.exposed,
+                self._reports,
             )
         )
 

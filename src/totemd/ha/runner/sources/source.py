@@ -10,7 +10,7 @@ import trio
 from totemd.ha.core.model.conditions import EVIDENCE_LENGTH_MAX, Condition, Effect, bar_among
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.observation import CLEAR, PENDING, Observation
-from totemd.ha.core.model.reports import Exposure
+from totemd.ha.core.model.reports import Exposure, Fitness
 from totemd.ha.core.model.warning_kinds import UNWATCHED
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
@@ -56,6 +56,8 @@ class Watched:
     """These follow systemd's events."""
     systemd: Systemd
     exposed: Exposed
+    reports: Callable[[], Sequence[Fitness]] = tuple
+    """Returns what all nodes have last reported about the service, including absent ones."""
 
     @property
     def is_active(self) -> bool:
