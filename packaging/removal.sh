@@ -238,6 +238,17 @@ service_of() {
     sed -n '1s/.*[ /]//p' "$unit_settings/$1.d/$guard_name"
 }
 
+# Print the command that keeps the guarded units from starting at boot, if any is enabled.
+disable_command() {
+    enabled=""
+    for unit in $(guarded_units); do
+        case $(systemctl is-enabled -- "$unit" 2>/dev/null) in
+        enabled | indirect) enabled="$enabled '$unit'" ;;
+        esac
+    done
+    [ -z "$enabled" ] || printf 'systemctl disable%s\n' "$enabled"
+}
+
 # explain_removal BUILD_COMMAND PURGE_COMMAND UNIT_DIRECTORY
 explain_removal() {
     guarded=$(guarded_units | paste -sd ' ')
@@ -256,6 +267,7 @@ explain_removal() {
     echo "To resume, install totemd again. A new Python needs a new build: $1"
     echo "To leave the cluster for good:"
     echo "  on another node: totemctl node remove NODE"
+    disable_command | sed 's/^/  here: /'
     echo "  here: $2"
 }
 

@@ -20,6 +20,7 @@ systemctl() {
     case $* in
     "is-enabled -- db"*) echo disabled ;;
     is-enabled*) echo enabled ;;
+    disable*) printf '%s\\n' "$@" ;;
     esac
 }
 """
@@ -172,7 +173,9 @@ def test_a_removal_says_what_stays(call, tmp_path):
     assert set(SERVICES) <= set(said.split())
     assert "firewall" not in said
     assert "may still run" not in said
-    assert re.findall("^  here: (.*)", said, re.MULTILINE) == ["purge"]
+    disable, purge = re.findall("^  here: (.*)", said, re.MULTILINE)
+    assert call(disable).split() == ["disable", MOUNT, "web.service"]
+    assert purge == "purge"
 
     call("release_guards")
     assert call("explain_removal build purge .") == ""

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from random import Random
 
-from totemd_lab.booted import others
+from totemd_lab.booted import NAMES, others
 from totemd_lab.failover.graphs import Service
 from totemd_lab.failover.latent import faults, predictions
 from totemd_lab.failover.latent.judge import Complaint, Fault, PredictionJudge
@@ -139,7 +139,10 @@ class Episode:
             return
         with judge.undisturbed(judge.on_sound_hosts()):
             judge.services.append(LATECOMER)
-            judge.safety.command(judge.informant().name, LATECOMER.add_command)
+            # A host whose disk takes no writes gets no guard.
+            unguarded = {NAMES.index(fault.host) + 1 for fault in judge.faults if fault.kind.part == "disk"}
+            options = "".join(f" --acknowledge no-guard:{nodeid}" for nodeid in sorted(unguarded))
+            judge.safety.command(judge.informant().name, LATECOMER.add_command + options)
             judge.compare_present(expects_service=True)
 
     def drain(self) -> None:
