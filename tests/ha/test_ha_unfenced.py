@@ -15,9 +15,9 @@ from totemd.ha.admin.storage import with_disks_to_fence
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.inquiries import Assessment
-from totemd.ha.core.model.migrations import with_named_mounts, without_former_hazards
+from totemd.ha.core.model.migrations import with_named_mounts
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
-from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit, NodeReport
+from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.status import Overview, ServiceStatus, View
 from totemd.ownership.rules import AUTOMATIC, UNFENCED, Contender, OwnerRecord, Terms
@@ -94,12 +94,6 @@ def test_work_that_release_0_6_has_found_outside_a_unit_counts_for_that_unit():
 def test_a_host_of_release_0_6_is_taken_to_be_as_virtual_as_an_upgraded_one(is_virtual):
     view = during_upgrade((ManagedUnit("a.mount", disk=True),), is_virtual=is_virtual, terms=Terms(watchdog_s=5))
     assert [nodeids for nodeids, _ in findings(view)] == [(1, 2)] * is_virtual
-
-
-def test_an_answer_of_release_0_6_keeps_only_its_other_hazards():
-    kept = Caveat("common-disk:a.mount", "same disk")
-    answer = Assessment(hazards=("escapes", kept.text), warnings=(Caveat("escapes:a.service", "escapes"), kept))
-    assert without_former_hazards(answer) == Assessment(hazards=(kept.text,), warnings=(kept,))
 
 
 def test_a_file_of_release_0_6_accepts_only_the_mounts_that_it_has_covered():

@@ -1,5 +1,6 @@
 """A service's page shows the same conditions as its status."""
 
+import json
 import re
 
 import pytest
@@ -30,6 +31,10 @@ def test_the_page_lists_each_node_s_conditions_until_they_end(tmp_path):
         effects = ["warns", "bars", "warns"]
         wait_for("the status has them", lambda: [effect for _, effect in in_status()] == effects)
         wait_for("the page has them", lambda: on_page() == in_status())
+        admin = cluster.web.ask("POST", "/login", "", cluster.tokens["admin"], Origin=cluster.web.url)
+        page = cluster.web.ask("GET", "/view/services?name=web", admin.body["session"]).body.decode()
+        buttons = map(json.loads, re.findall(r"data-action='([^']*)'>Accept<", page))
+        assert [button["body"] for button in buttons] == [{"ids": ["kill-mode:nginx.service"]}] * 2
         for host in hosts:
             host.faults.clear()
         wait_for("they have ended", lambda: not on_page())

@@ -322,8 +322,8 @@ def final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
     # Without the wait, the nodes have yet to say whether they can run it.
     expected = obstacle_without(view, service.nodeid, allow or view.members)
     cause = service.no_takeover if waited else expected and expected.text
-    # A warning above may have said so.
-    if cause and not any(cause == warning.text for node in allowed for warning in node.warnings):
+    # Such a unit's warning says so already.
+    if cause and not (waited and service.nodeid and view.why_unfenced(name, service.nodeid)):
         yield f"no automatic takeover because {cause}"
 
 

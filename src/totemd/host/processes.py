@@ -38,11 +38,6 @@ class ProcessStat:
         return self._number(4)
 
     @property
-    def terminal(self) -> int:
-        """The device number of the controlling terminal; 0 without one."""
-        return self._number(7)
-
-    @property
     def flags(self) -> int:
         """The kernel's PF_* bits."""
         return self._number(9)

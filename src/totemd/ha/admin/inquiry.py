@@ -16,7 +16,6 @@ from totemd.ha.admin.settings import has_new_check
 from totemd.ha.core.model.definitions import QEMU_UNIT
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogInquiry
-from totemd.ha.core.model.migrations import without_former_hazards
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
 from totemd.ha.core.model.warning_kinds import UNSTARTABLE
@@ -155,6 +154,6 @@ def ask_for_log(access: Access, inquiry: LogInquiry) -> Answer:
 
 def _decoded(answer: bytes) -> Assessment:
     try:
-        return without_former_hazards(decode(Assessment, answer))
+        return decode(Assessment, answer)
     except InvalidDocument as error:
         return Assessment(problem=f"its answer is invalid: {error}")

@@ -12,14 +12,7 @@ from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
-from totemd.ha.core.placing.risks import (
-    Proof,
-    accepts_second_copy,
-    is_accepted,
-    required_proof,
-    unfenced_units,
-    why_time_is_no_proof,
-)
+from totemd.ha.core.placing.risks import Proof, accepts_second_copy, required_proof, unaccepted_units, why_time_is_no_proof
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.settings import BLANK
 from totemd.ha.status import (
@@ -195,8 +188,7 @@ def _why_no_takeover(view: View, name: str, new: Definition, nodeid: NodeId, ans
     if required_proof(new, answer.units, machine) is Proof.POWER_OFF:
         return view.why_unfenceable(name, nodeid)
     # The warning has the remedy.
-    unaccepted = (unit for unit in unfenced_units(new, answer.units, machine) if not is_accepted(unit, new, machine))
-    return printable(next(map(why_time_is_no_proof, unaccepted), ""))
+    return printable(next(map(why_time_is_no_proof, unaccepted_units(new, answer.units, machine)), ""))
 
 
 def _failed_check(new: Definition, *, can_move: bool) -> Iterator[str]:

@@ -22,6 +22,7 @@ from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
 
 SCRIPT_BYTES_MAX: Final = 65536
+LINE_LENGTH_MAX: Final = 4096
 READ_TIMEOUT_S: Final = 1.0
 OBSERVED: Final = "some of its processes have left it"
 SUPERVISOR_CLIENT: Final = re.compile(r"\b(docker|podman|virsh)(-compose)? ")
@@ -50,7 +51,7 @@ _NO_DISK: Final = (
     rf"|(?:-t|--types)[ =]*(?:{'|'.join(UNSHARED_TYPES)}))\b"
 )
 _TAKES_DISK: Final = re.compile(
-    rf"""(?:^|[;&|(`'"]|\b(?:then|else|do|if|exec|sudo|sh -\w+) )[\s!]*(?:\S*/)?"""
+    rf"""(?:^\s*|[;&|(`'"]|\b(?:then|else|do|if|exec|sudo|sh -\w+) )[\s!]{{0,8}}(?:[\w/]{{0,20}}/)?"""
     rf"""(?:mount(?:\.\w+)?(?!{_LATER}{_NO_DISK}){_WORDS}["']?(?:[/$]|\w+=)"""
     rf"""|(?:vgchange|lvchange){_WORDS}(?:-a|--activate)[ =]*[aesl]?y"""
     rf"""|(?:drbdadm|drbdsetup){_WORDS}primary|zpool{_WORDS}import|rbd{_WORDS}map|mdadm{_WORDS}(?:-A|--assemble))"""
@@ -72,11 +73,8 @@ async def examine(units: Iterable[Unit]) -> None:
             unit.shares_storage |= any(map(takes_disk, map(" ".join, (*unit.starts, *unit.helpers))))
             unit.engine_lines = _with_client(map(" ".join, (*unit.starts, *unit.helpers)))
         with trio.move_on_after(READ_TIMEOUT_S):
-            results = await in_thread(
-                lambda: [(*_read(unit), _shares_storage(unit)) for unit in new],
-                limiter=_READERS,
-                abandon_on_cancel=True,
-            )
+            readings = ((*_read(unit), _shares_storage(unit)) for unit in new)
+            results = await in_thread(lambda: list(readings), limiter=_READERS, abandon_on_cancel=True)
             for unit, (cause, has_claims, shares_storage) in zip(new, results, strict=True):
                 unit.handover = cause
                 unit.shares_storage = shares_storage
@@ -94,7 +92,8 @@ def _with_client(lines: Iterable[str]) -> tuple[str, ...]:
 
 def takes_disk(line: str) -> bool:
     """Return whether a line of a shell script mounts or activates what may be a shared disk."""
-    return bool(_TAKES_DISK.search(line))
+    # The search takes quadratic time at worst, and holds up the event loop.
+    return bool(_TAKES_DISK.search(line[:LINE_LENGTH_MAX]))
 
 
 def _shares_storage(unit: Unit) -> bool:

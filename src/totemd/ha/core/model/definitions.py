@@ -1,7 +1,7 @@
 """What an administrator writes: the services' definitions, the policy and the fence devices."""
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
 from ipaddress import ip_address, ip_interface, ip_network
@@ -306,10 +306,6 @@ class Definition:
     @property
     def named_payloads(self) -> tuple[PayloadName, ...]:
         return tuple(map(PayloadName.parse, self.payloads))
-
-    def fenceable_among(self, devices: Collection[NodeId]) -> Collection[NodeId]:
-        """Return those of the nodes with `devices` that may be powered off for this service."""
-        return () if self.fencing == Fencing.NONE else devices
 
     def validate(self) -> None:
         """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""

@@ -11,7 +11,6 @@ from totemd.ha.core.model import warning_kinds as kinds
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_condition
-from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.job_runs import JobRecord, JobRecords
 from totemd.ha.core.model.observation import Ability, Activity
 from totemd.ha.core.model.payload_names import PayloadName, parse_valid
@@ -92,13 +91,6 @@ def without_former_warnings(entry: Fitness) -> Fitness:
         use = f"has this warning: {advice[unit.name]}" if unit.name in advice else ""
         units.append(replace(unit, escapes=unit.escapes or unit.name in outside, engine_use=use))
     return replace(entry, units=tuple(units), conditions=tuple(one for one in entry.conditions if one not in former))
-
-
-def without_former_hazards(answer: Assessment) -> Assessment:
-    """Do the same for an answer of release 0.6, which repeats some of its warnings as reasons for a refusal."""
-    former = {one.text for one in answer.warnings if one.kind in _UNFENCED_KINDS}
-    warnings = tuple(one for one in answer.warnings if one.text not in former)
-    return replace(answer, warnings=warnings, hazards=tuple(text for text in answer.hazards if text not in former))
 
 
 def accepts(acknowledged: Collection[str], unit: ManagedUnit, *, is_fenced: bool) -> bool:

@@ -6,7 +6,7 @@ There is no central manager: every node computes the same result from the same s
 from collections.abc import Mapping
 
 from totemd.ha.core.model.conditions import bar_among
-from totemd.ha.core.model.definitions import Definition, Policy
+from totemd.ha.core.model.definitions import Definition, Fencing, Policy
 from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import LEAVING
@@ -119,7 +119,7 @@ class Placement:
 
     def may_fence(self, owner: NodeId) -> bool:
         """Return whether the owner has a device, and may be powered off for the sake of this service."""
-        has_device = owner in self.definition.fenceable_among(self.fenceable)
+        has_device = owner in self.fenceable and self.definition.fencing != Fencing.NONE
         return has_device and not self.standing.is_fencing_in_vain
 
     def gains_without(self, owner: NodeId) -> bool:

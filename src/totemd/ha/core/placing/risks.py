@@ -104,10 +104,14 @@ def is_accepted(unit: ManagedUnit, definition: Definition, machine: Machine) -> 
     return migrations.accepts(definition.acknowledged, unit, is_fenced=_is_fenced(unit, definition, machine))
 
 
+def unaccepted_units(definition: Definition, units: Collection[ManagedUnit], machine: Machine) -> list[ManagedUnit]:
+    """Return the units that prevent an automatic takeover."""
+    return [unit for unit in unfenced_units(definition, units, machine) if not is_accepted(unit, definition, machine)]
+
+
 def required_proof(definition: Definition, units: Collection[ManagedUnit], machine: Machine) -> Proof:
     """Return what a takeover needs if a host that has these units of a service is lost."""
-    unfenced = unfenced_units(definition, units, machine)
-    unaccepted = [unit for unit in unfenced if not is_accepted(unit, definition, machine)]
+    unaccepted = unaccepted_units(definition, units, machine)
     if any(unit.may_return for unit in unaccepted):
         return Proof.ADMINISTRATOR_DESPITE_FENCING
     if unaccepted:
@@ -142,9 +146,8 @@ def warning_about(unit: ManagedUnit, service: str, definition: Definition, machi
 
 def why_unfenced(service: str, definition: Definition, units: Collection[ManagedUnit], machine: Machine) -> str:
     """Return the text of the first warning that is not accepted, or ""."""
-    for unit in unfenced_units(definition, units, machine):
-        if not is_accepted(unit, definition, machine):
-            return warning_about(unit, service, definition, machine).text
+    for unit in unaccepted_units(definition, units, machine):
+        return warning_about(unit, service, definition, machine).text
     return ""
 
 
