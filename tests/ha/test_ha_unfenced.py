@@ -153,7 +153,7 @@ def test_a_command_stores_the_disks_and_ends_the_stored_mode_unfenced(monkeypatc
 
     monkeypatch.setattr(Access, "current_view", lambda _: view_of(stored))
     monkeypatch.setattr(Access, "write", write)
-    monkeypatch.setattr(defining, "assessed", lambda *_: ANSWERS)
+    monkeypatch.setattr(defining, "assessed", lambda *_: dict.fromkeys((1, 2), ANSWERS[1]))
     admin = Admin(None, None)
     admin.add("db", TWO_DISKS)
     assert (stored.disks_to_fence, stored.terms.mode) == (("a.mount", "b.mount"), AUTOMATIC)

@@ -2,7 +2,6 @@
 
 import grp
 import pwd
-import re
 import socket
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +12,8 @@ from totemd.config.addresses import needs_zone
 from totemd.config.encoding import decode
 from totemd.config.model import ConfigWarning
 from totemd.errors import AddressAway, ConfigError, MachineError
-from totemd.host.paths import path_exists, path_is_file
+from totemd.host.architecture import is_virtual_machine
+from totemd.host.paths import path_is_file
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 FIRST_STEPS: Final = (
@@ -29,9 +29,6 @@ NAMES_MAX: Final = 1000
 # DNS may return the same addresses in a different order. Later lookups are sorted to match the earlier result.
 _looked_up: Final[dict[tuple[str, str], list[str]]] = {}
 """The addresses that the last DNS lookup returned for each (host name, IP version)."""
-
-CPUINFO_SIZE: Final = 4096
-"""The number of bytes read from /proc/cpuinfo to detect a hypervisor, which is enough to cover the first CPU."""
 
 
 def read_configuration(
@@ -120,18 +117,6 @@ def _with_zones_checked(configuration: Configuration, *, running: bool) -> Confi
         first = warnings[0]
         raise AddressAway(ConfigError(first.text, file=first.file, line=first.line, key=first.key), misplaced[0])
     return replace(configuration, warnings=(*configuration.warnings, *warnings)) if warnings else configuration
-
-
-def is_virtual_machine() -> bool:
-    """Return whether this host runs under a hypervisor, which may pause it."""
-    if path_exists(Path("/proc/device-tree/hypervisor")):
-        return True
-    try:
-        with Path("/proc/cpuinfo").open("rb") as opened:
-            first_cpu = opened.read(CPUINFO_SIZE)
-    except OSError:
-        return False
-    return re.search(rb"^flags\b.*\bhypervisor\b", first_cpu, re.MULTILINE) is not None
 
 
 def read_text(file: Path) -> str:

@@ -239,7 +239,7 @@ def test_acknowledged_warnings_are_shown_but_healthy(site):
     site.wait_for("has work outside")
     assert failover_concerns(site)
     site.hake.halt()
-    site.wait_for("sure to stop it; if hake is powered off")
+    site.wait_for("unfenced:nginx.service`; if hake is powered off")
 
 
 def test_a_paused_service_is_waiting(site):

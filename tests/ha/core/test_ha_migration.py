@@ -96,6 +96,8 @@ class Site(RunnerWorld):
 
     def add(self, name, **settings):
         settings = {"resources": Resources((f"ha-qemu@{name}.service",)), "prefer": (1,)} | settings
+        # These hosts have no fencing.
+        settings["acknowledged"] = (*settings.get("acknowledged", ()), f"unfenced:ha-qemu@{name}.service")
         self.put(f"{DEFINITIONS}/{name}", encode(Definition(revision=1, **settings)))
 
     def lease(self, node):

@@ -12,7 +12,13 @@ from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
-from totemd.ha.core.placing.risks import Proof, accepts_second_copy, required_proof, unaccepted_units, why_time_is_no_proof
+from totemd.ha.core.placing.risks import (
+    Proof,
+    accepts_second_copy,
+    required_proof,
+    unaccepted_units,
+    why_time_is_no_proof,
+)
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.settings import BLANK
 from totemd.ha.status import (

@@ -10,7 +10,7 @@ import trio
 from totemd.ha.core.model.conditions import Condition, Effect, if_any
 from totemd.ha.runner.sources.source import HostSource, Watched
 from totemd.ha.runner.watchdog import Watchdog
-from totemd.host.configuration import is_virtual_machine
+from totemd.host.architecture import is_virtual_machine
 
 DETECTION_S: Final = 5.0
 
