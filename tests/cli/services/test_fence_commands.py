@@ -40,7 +40,7 @@ def devices(site, tmp_path, monkeypatch):
 def test_a_disk_fails_over_only_while_its_nodes_have_devices(site, tmp_path):
     assert "totemctl fence set" in site.ctl(ADD).err
     site.ctl(f"fence set tope {tmp_path}/device")
-    assert "without fencing" not in site.services()["web"]["no_takeover"]
+    assert "unfenced:" not in str(site.services()["web"]["nodes"])
     for node in ("tope", "ling", "hake"):
         assert f"no automatic takeover from {node}" in site.ctl(f"fence remove {node} --force").err
     site.hake.halt()
@@ -130,8 +130,9 @@ def test_a_node_gets_several_devices_in_one_command(site, tmp_path):
 def test_a_service_says_whether_it_is_fenced(site):
     add = "service add web --unit ha-qemu@a.service --prefer"
     assert "by powering it off" in site.ctl(f"{add} hake --dry-run").out
-    assert "has no device" in site.ctl(f"{add} tope --dry-run").out
-    assert "Failover: starts" in site.ctl(f"{add} tope --fencing none --dry-run").out
+    assert "not automatic, because ha-qemu@a.service is a guest" in site.ctl(f"{add} tope --dry-run").out
+    assert "not automatic" in site.ctl(f"{add} hake --fencing none --dry-run").out
+    assert "Failover: starts" in site.ctl(f"{add} tope --acknowledge unfenced:ha-qemu@a.service --dry-run").out
 
     add = "service add web --unit nginx.service --prefer tope --fencing power"
     assert "has no device" in site.ctl(add).err

@@ -136,4 +136,4 @@ def test_the_old_owner_is_off_before_the_new_one_mounts():
         assert "hake was reset or powered off" in status(ling)["reason"]
         assert ling.must("cat", "/etc/first-outlet") == "off"
         assert "no fence device now" in ling.must("totemctl", "fence", "remove", "ling", "--force")
-        cluster.wait("the loss of protection shows", lambda: "has a disk without fencing" in health(ling))
+        cluster.wait("the loss of protection shows", lambda: "unfenced:srv.mount" in health(ling))

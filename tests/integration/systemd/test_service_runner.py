@@ -58,7 +58,7 @@ def tokens(host):
 
 
 def add(host, options=""):
-    units = "--unit srv-data.mount --unit app.service --unit guest.service"
+    units = "--unit srv-data.mount --unit app.service --unit guest.service --acknowledge unfenced:guest.service"
     addresses = f"--address {IPV4}/24 --address {IPV6}/64"
     return sh(host, f"totemctl service add web --replace {units} {addresses} --prefer 1 {options or '--grace 60'}")
 
@@ -73,7 +73,7 @@ def cluster(request):
         for number, host in enumerate(hosts[:2], 1):
             sh(host, f"ip address add fd00:7::{number}/64 dev eth0 nodad; totemctl files wait --no-mount --timeout 80")
             assert host.property(RUNNER, "ActiveState") == "inactive"
-        assert "srv-data.mount is a mount" in add(hosts[0])
+        assert "Failover: starts" in add(hosts[0])
         yield hosts
 
 
