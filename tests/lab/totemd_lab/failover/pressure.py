@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from totemd_lab import faults, proc
 from totemd_lab.booted import BootedNode, others, shortages
+from totemd_lab.failover import crashes
 from totemd_lab.failover.graphs import Service
 from totemd_lab.judges.services import Judge
 from totemd_lab.judges.writes import timed_writes
@@ -108,6 +109,10 @@ def apply(judge: Judge, event: str, service: Service, random: Random, figures: F
         judge.watch(random.uniform(0, 5))
         if fault.freezes_init:
             stack.enter_context(faults.init_frozen(owner))
+        if fault_name == "kill-runner" and host is not owner:
+            # A host that is short may be unable to start a runner in time.
+            crashes.forget(owner)
+            stack.enter_context(crashes.same_processes(owner, service.workers))
         if pid:
             _signal(owner, pid, fault.signal)
             stack.callback(_signal, owner, pid, SIGCONT)

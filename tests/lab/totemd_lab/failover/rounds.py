@@ -47,6 +47,7 @@ def draw(
     if starved:
         drawn_shapes = list(dict.fromkeys([random.choice(("mount", "listed-mount")), *drawn_shapes]))
         mixed = [*pressure.draw_events(random), "power-off", random.choice(list(steps.STEPS))]
+        mixed.append("crash-loop" if seed % 2 else "kill-runner")
         events = events or random.sample(mixed, len(mixed))
     chosen = list(dict.fromkeys(shapes)) or drawn_shapes
     services = [graphs.draw_service(random, index, chosen[index::SERVICES]) for index in range(len(chosen[:SERVICES]))]

@@ -6,7 +6,7 @@ from random import Random
 
 from totemd_lab import faults
 from totemd_lab.booted import others
-from totemd_lab.failover import absences, graphs
+from totemd_lab.failover import absences, crashes, graphs
 from totemd_lab.judges.services import STATUS_LAG_S, Judge, Violation
 from totemd_lab.places import SLOWNESS
 
@@ -122,7 +122,18 @@ class Step:
         self.cluster.wait_for_member(self.node)
 
     def kill_runner(self) -> None:
-        self._signal(self.node, "totemd-services", "KILL", self.random.choice(("main", "all")))
+        first = len(self.judge.holders.samples()) - 1
+        crashes.crash_once(self.cluster.node(self.node), self.service.workers, self.random, self.judge.watch)
+        if interrupted := self.judge.interrupted(first):
+            raise Violation("disturbed", f"a crash of the runner on {self.node} has interrupted {interrupted}")
+
+    def crash_loop(self) -> None:
+        with crashes.crash_loop(self.cluster.node(self.owner), self.random):
+            self.judge.wait_running(others(self.owner))
+            first = len(self.judge.holders.samples()) - 1
+            self.judge.watch(crashes.AFTERMATH_S)
+            if interrupted := self.judge.interrupted(first):
+                raise Violation("disturbed", f"{interrupted} did not stay away from the crashes on {self.owner}")
 
     def kill_store(self) -> None:
         self._signal(self.node, "totemd-files", "KILL")
@@ -235,8 +246,8 @@ class Step:
         # systemd fails a start if it skips a unit that is named in BindsTo=.
         self.cluster.shell(self.standby, script, check=False)
 
-    def _signal(self, node: str, unit: str, signal: str, whom: str = "main") -> None:
-        self.cluster.shell(node, f"systemctl kill --signal={signal} --kill-who={whom} {unit}")
+    def _signal(self, node: str, unit: str, signal: str) -> None:
+        self.cluster.shell(node, f"systemctl kill --signal={signal} --kill-who=main {unit}")
         # Otherwise the judge could accept the state from before the signal.
         time.sleep(0.5)
 
@@ -263,7 +274,8 @@ STEPS: dict[str, Callable[[Step], None]] = {
     method.__name__.replace("_", "-"): method
     for method in (
         *(Step.move, Step.cut, Step.busy_cut, Step.short_cut, Step.power_off, Step.reboot_owner, Step.reboot_standby),
-        *(Step.restart_network, Step.lose_carrier, Step.kill_runner, Step.kill_store, Step.kill_daemon),
+        *(Step.restart_network, Step.lose_carrier, Step.kill_store, Step.kill_daemon),
+        *(Step.kill_runner, Step.crash_loop),
         *(Step.hang_runner, Step.freeze_init, Step.upgrade_package, Step.start_on_standby, Step.disable),
         *_NEED_WORKERS,
         *ABSENCES,

@@ -66,7 +66,9 @@ def _draw_payloads(seed: int, events: Sequence[str]) -> Round:
         workload = WORKLOADS[name]
         possible = [event for event in STEPS if applies(event, workload)]
         drawn = workload.hardest_event if seed < 4 else random.choice(possible)
-        if suited := [event for event in events or [drawn] if event in possible]:
+        # The first workload of each round also meets crashes of the runner.
+        crashes = [] if planned else ["kill-runner", "crash-loop"]
+        if suited := [event for event in events or [drawn, *crashes] if event in possible]:
             planned[name] = suited
     return Round(seed, _fencing(seed), planned)
 

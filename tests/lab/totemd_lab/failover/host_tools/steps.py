@@ -7,6 +7,7 @@ from random import Random
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
+from totemd_lab.failover import crashes
 from totemd_lab.failover.host_tools.disk import APT, PACKAGE
 from totemd_lab.failover.host_tools.engines import IDLE, LATE, Engine
 from totemd_lab.failover.host_tools.judge import BYSTANDER, PATIENCE_S, HostJudge
@@ -159,6 +160,17 @@ class Episode:
         needs_power_off = self._site.fencing is Fencing.OUTLET and self._workload.needs_fencing
         host = self._site.node(self._owner)
         with self._judge.faulty(self._owner, may_be_reset=needs_power_off), faults.cut_off(self._site, host):
+            self._judge.wait_running(without=self._owner)
+
+    def kill_runner(self) -> None:
+        """Neither the payload nor, with a watchdog, its host may notice."""
+        node = self._site.node(self._owner)
+        crashes.crash_once(node, self._workload.units, self._random, self._judge.watch)
+
+    def crash_loop(self) -> None:
+        """A runner that never lives to stop a payload outside its unit leaves that to the fencing."""
+        node = self._site.node(self._owner)
+        with self._judge.faulty(self._owner, may_be_reset=True), crashes.crash_loop(node, self._random):
             self._judge.wait_running(without=self._owner)
 
     def early_power_cut(self) -> None:
@@ -392,6 +404,7 @@ STEPS: dict[str, Callable[[Episode], None]] = {
         *(Episode.stop_and_start, Episode.restart_supervisor, Episode.reinstall_server, Episode.needrestart),
         *(Episode.timer_restarts, Episode.timer_elapses, Episode.apt_upgrade, Episode.apt_reinstall),
         *(Episode.apt_remove, Episode.wrong_edit, Episode.lose_program, *_BEFORE_ADD),
+        *(Episode.kill_runner, Episode.crash_loop),
         *(Episode.slow_owner_move, Episode.slow_owner_cut, Episode.slow_standby),
     )
 }

@@ -27,7 +27,10 @@ HELP = (
 
 _FAULTS_IN_A_ROUND = 3
 _CHANGES_IN_A_ROUND = 2
-_USUAL_EVENTS = ("power-cut", "power-cut", "power-cut", "drain", "drain", "move", "add", "standby-power-cut")
+_USUAL_EVENTS = (
+    *("power-cut", "power-cut", "power-cut", "drain", "drain", "move", "add", "standby-power-cut"),
+    *("kill-runner", "crash-loop"),
+)
 _CHECKS = ("", "--check tcp://127.0.0.1:{port}", "--check tcp://{ip}:{port}")
 
 

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from random import Random
 
 from totemd_lab.booted import NAMES, others
+from totemd_lab.failover import crashes
 from totemd_lab.failover.graphs import Service
 from totemd_lab.failover.latent import faults, predictions
 from totemd_lab.failover.latent.judge import Complaint, Fault, PredictionJudge
@@ -194,6 +195,25 @@ class Episode:
             raise self._judge.violation("false alarm", f"{sorted(roomy)} have enough memory: {forecast}")
         self._judge.tally.confirmed["overcommitted"] += len(forecast.overcommitted)
 
+    def kill_runner(self) -> None:
+        judge = self._judge
+        # A host with a fault may be about to give the service up, or unable to start a runner.
+        for service in judge.on_sound_hosts()[:1]:
+            with judge.undisturbed(judge.on_sound_hosts()):
+                node = self._site.node(judge.host_of(service))
+                crashes.crash_once(node, service.workers, self._random, judge.safety.watch)
+
+    def crash_loop(self) -> None:
+        """The services that have a ready standby must leave."""
+        judge = self._judge
+        host = self._owner
+        if judge.faults and not (judge.has_enough_disks() and host in judge.sound_hosts(self._service)):
+            return
+        expected = {one.name: "" for one in self._running_on(host) if judge.reading.ready(one.name)}
+        first = judge.latest_sample()
+        with judge.undisturbed(self._bystanders(host)), crashes.crash_loop(self._site.node(host), self._random):
+            self._expect_arrivals(expected, host, first, f"the runner on {host} keeps crashing")
+
     def power_cut(self) -> None:
         self._cut_power(self._owner)
 
@@ -269,6 +289,8 @@ STEPS: dict[str, Callable[[Episode], None]] = {
     "move": Episode.move,
     "add": Episode.add,
     "drain": Episode.drain,
+    "kill-runner": Episode.kill_runner,
+    "crash-loop": Episode.crash_loop,
     "power-cut": Episode.power_cut,
     "standby-power-cut": Episode.standby_power_cut,
 }

@@ -431,7 +431,7 @@ _FAULTS = (
     *(DiskStep.crash, DiskStep.stop_mount, DiskStep.unmount, DiskStep.io_errors, DiskStep.lose_disk),
     *(DiskStep.cut, DiskStep.short_cut, DiskStep.stuck_cut, DiskStep.cut_during_move, DiskStep.power_off),
     *(DiskStep.mount_by_hand, DiskStep.edit_to_mount, DiskStep.pause_virtual),
-    *(DiskStep.fill_disk, DiskStep.other_id, DiskStep.kill_runner, DiskStep.hang_runner),
+    *(DiskStep.fill_disk, DiskStep.other_id, DiskStep.kill_runner, DiskStep.crash_loop, DiskStep.hang_runner),
 )
 STEPS: dict[str, Callable[[DiskStep], None]] = {
     method.__name__.replace("_", "-"): method for method in (*_PLANNED, *_FAULTS)
