@@ -9,6 +9,7 @@ import select
 import signal
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -154,7 +155,25 @@ def test_each_service_ends_at_its_own_deadline_with_nothing_left_to_be_had(start
         assert all(all(host.parts(number)) for number in left)
         assert host.runner.poll() is None
     host.runner.kill()
+    host.runner.wait(60)
+    time.sleep(0.5)
+    assert all(host.parts(left[0]))
+    host.deadline(left[0]).at = clock()
     assert host.ends(left[0])
+
+
+def test_the_switch_of_a_dead_runner_keeps_each_address_until_its_deadline(start):
+    host = start(2)
+    for number in (1, 2):
+        change = f"ip address change 10.0.0.{number}/32 dev lo noprefixroute valid_lft 2 preferred_lft 2"
+        subprocess.run(["nsenter", f"--net={host.inside}/ns/net", *change.split()], check=True)
+    host.runner.kill()
+    time.sleep(4)
+    assert all(host.parts(1) + host.parts(2))
+    host.deadline(1).at = clock() + 0.5
+    assert host.ends(1)
+    assert all(host.parts(2))
+    assert cgroups.start_time(host.switch)
 
 
 def test_a_late_kill_is_measured(start):
@@ -164,6 +183,22 @@ def test_a_late_kill_is_measured(start):
     assert host.ends(1)
     assert 7 <= deadline.overdue_s <= clock() - deadline.at
     assert host.deadline(2).overdue_s == 0
+
+
+@pytest.mark.parametrize("was_killed", [False, True])
+def test_an_unseen_payload_counts_as_late_unless_an_earlier_switch_has_acted(start, was_killed):
+    host = start(1)
+    run = host.inside / "root/run/totemd-services"
+    stored = {"footprint": {"name": "s2", "units": ["s2.service"], "spared": ["s2.service"]}}
+    (run / "s2.resources").write_text(json.dumps(stored))
+    if not was_killed:
+        (run / "s2.owner").touch()
+    deadline = host.deadline(2)
+    deadline.at = clock() - 7
+    host.runner.kill()
+    host.deadline(1).at = clock() + 0.5
+    assert host.ends(1)
+    assert (deadline.overdue_s >= 7) != was_killed
 
 
 def test_a_runner_that_hangs_between_a_check_and_a_start_is_killed(start):
@@ -183,12 +218,18 @@ def test_a_hung_runner_causes_a_reset_only_if_something_is_left_to_fence(start, 
     files = {"stand-in": "", "watchdog-armed": ""}
     files["watchdog-scope"] = json.dumps(["/run/totemd-services/stand-in", ["s1", "s2", "s3"]])
     if left in ("a stop command", "a record"):
+        Deadline(run / "totemd-services/s3.deadline").at = clock()
         stored = {"footprint": {"name": "s3", "units": ["s3.service"], "spared": ["s3.service"]}}
         files["s3.resources"] = json.dumps(stored) if left == "a stop command" else "damaged"
     for name, text in files.items():
         (run / "totemd-services" / name).write_text(text)
     host.ask("hang with a watchdog")
     assert host.runner.wait(60) == -signal.SIGKILL
+    time.sleep(0.5)
+    assert all(host.parts(1) + host.parts(2))
+    assert (run / "totemd-services/stand-in").read_text() == ""
+    for number in (1, 2):
+        host.deadline(number).at = clock()
     assert wait_until(lambda: not cgroups.start_time(host.switch), 60)
     assert not any(host.parts(1) + host.parts(2))
     assert (run / "totemd-services/stand-in").read_text() == ("" if left else "V")

@@ -66,7 +66,7 @@ def test_nested_actions_count_from_the_outermost(host):
     assert (pulse.seen_at, pulse.hangs_at, pulse.acting_since) == (1.0, 2.0, inf)
 
 
-def test_a_later_runner_finds_the_deadline_unless_the_service_is_frozen(service, host, tmp_path):
+def test_a_later_runner_finds_the_deadline(service, host, tmp_path):
     for deadlines_in_turn in product((12.0, 15.0, inf), repeat=2):
         assert not service.is_killed
         host.deadman.reset_mock()
@@ -76,12 +76,49 @@ def test_a_later_runner_finds_the_deadline_unless_the_service_is_frozen(service,
             found = read_leftovers()["web"]
             assert found.resources == RESOURCES
             assert found.footprint.units == ["web.service"]
-            assert (found.deadline and found.deadline.at) == (None if deadline == inf else deadline)
+            assert (found.deadline.at, service.files.frozen.exists()) == (deadline, deadline == inf)
         assert [call.kwargs.get("is_new", True) for call in host.deadman.watch.mock_calls] == [True, False, False]
         service.is_killed = True
         assert service.clear() == 0.0
         assert list(tmp_path.iterdir()) == []
     assert service.clear() == 0.0
+
+
+def successor(service, host):
+    return Presence(RESOURCES, read_leftovers()["web"], service.group, Mock(ips=[]), host.deadman)
+
+
+@pytest.mark.parametrize("event", ["", "a stop", "a kill", "the deadline"])
+def test_a_later_runner_finds_a_service_intact_until_it_is_to_end(service, host, event):
+    service.move_deadline(12.0)
+    service.record()
+    service.files.owner.touch()
+    later = successor(service, host)
+    if event == "a stop":
+        service.close_guards()
+    if event == "a kill":
+        later.note_kill()
+    host.now = 12.0 if event == "the deadline" else 11.9
+    assert (later.deadline, later.is_intact) == (12.0, not event)
+
+
+@pytest.mark.parametrize(
+    ("renewed_at", "killed_at", "stopped_at", "expired_at"),
+    [(11, 0, 13, None), (0, 11.9, 13, None), (0, 0, 11, None), (0, 0, 13, 12), (13, 14, 15, 12), (0, 13, 14, 12)],
+)
+def test_a_kill_that_the_core_has_not_made_is_found_out(service, host, renewed_at, killed_at, stopped_at, expired_at):
+    service.move_deadline(12.0)
+    service.record()
+    later = successor(service, host)
+    if host.now < renewed_at:
+        host.now = renewed_at
+        later.move_deadline(20.0)
+    if host.now < killed_at:
+        host.now = killed_at
+        later.note_kill()
+    host.now = stopped_at
+    later.clear()
+    assert later.expired_at == expired_at
 
 
 @pytest.mark.parametrize(("switch_has_acted", "overdue_s"), [(True, 0.0), (False, 18.0)])
@@ -112,6 +149,14 @@ def test_an_escaped_process_stays_recorded_until_it_ends_or_its_pid_is_reused(se
     service.group.escaped.clear()
     host.started.update({1: 100, 2: 201})
     assert service.footprint().escaped == [(1, 100)]
+
+
+def test_a_later_runner_knows_which_units_have_escaped_processes(service, host):
+    escaped = {"web.service": {1: 100, 2: 200}, "db.service": {3: 300}}
+    service.group.escaped.update(escaped)
+    service.record()
+    service.group.escaped = {}
+    assert successor(service, host).group.escaped == escaped
 
 
 @pytest.mark.trio

@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import struct
+from math import inf
 
 import pytest
 
@@ -86,6 +87,42 @@ def test_a_crash_leaves_it_armed_until_the_next_runner_disarms_it(device):
     successor, feeds = device.driver(), device.feeds
     assert (successor.problem(), device.armed, device.feeds) == ("", True, feeds)
     assert (successor.feed(0), device.armed) == ("", False)
+
+
+def test_others_feed_a_dead_runners_device_only_for_as_long_as_it_has_allowed(device, monkeypatch):
+    runner = device.driver()
+    runner.feed(5)
+    runner.allow_feeding(100.0)
+    switch, successor, late = (device.driver() for _ in range(3))
+    monkeypatch.setattr(watchdog, "clock", lambda: 99.0)
+    feeds = device.feeds
+    switch.prolong()
+    assert device.feeds == feeds
+    for process in (switch, successor):
+        device.close()
+        process.prolong()
+        feeds = device.feeds
+        process.prolong()
+        assert (device.feeds, device.armed, process.timeout_s) == (feeds + 1, True, 5)
+    assert successor.feed(200)
+    assert (device.armed, device.timeout_s) == (True, 5)
+    monkeypatch.setattr(watchdog, "clock", lambda: 100.0)
+    feeds = device.feeds
+    successor.prolong()
+    assert device.feeds == feeds
+    device.close()
+    feeds = device.feeds
+    late.prolong()
+    assert (device.feeds, device.is_open, device.armed) == (feeds, False, True)
+
+
+def test_a_device_that_was_disarmed_is_not_fed_for_a_dead_runner(device):
+    runner = device.driver()
+    runner.feed(5)
+    runner.allow_feeding(inf)
+    runner.feed(0)
+    device.driver().prolong()
+    assert not device.armed
 
 
 def test_a_dead_runners_device_and_its_services_are_found_without_feeding_it(device, tmp_path):

@@ -15,6 +15,7 @@ from totemd.ha.mounts import seal, table
 from totemd.ha.runner import escapes
 from totemd.ha.runner.activation import presence, starting
 from totemd.ha.runner.facilities import Facilities
+from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.sources import source
 from totemd.ha.runner.sources.scheduler import Scheduler
@@ -51,10 +52,12 @@ class Units:
     def __init__(self):
         self.states = {}
         self.started = []
+        self.active = set()
+        """The units that an earlier runner has left."""
 
     def watch(self, name, changed):
         self.states[name] = UnitState(changed)
-        self.states[name].update("inactive", "dead", False)
+        self.states[name].update(*(("active", "running") if name in self.active else ("inactive", "dead")), False)
         return self.states[name]
 
     async def start(self, name):
@@ -68,8 +71,10 @@ class Host:
         self.systemd = Units()
         self.killed = []
         self.complaints = []
+        self.notes = []
+        self.bugs = []
 
-    async def manage(self, unit):
+    async def manage(self, unit, scope=None, leftover=None, found=State.STOPPED):
         """Return the workload of a service with this unit, after its first look."""
         mount = SimpleNamespace(absence=Absence(), look=nothing)
         inventory = SimpleNamespace(systemd=self.systemd, shared_mount=mount, take_turn=answer(), rescan=answer())
@@ -89,14 +94,17 @@ class Host:
             changed=nothing,
             publish_log=nothing,
             standbys=lambda _: Standbys(),
+            note=lambda *note: self.notes.append(note),
+            note_bug=lambda name, error: self.bugs.append((name, type(error))),
         )
-        workload = SystemdWorkload("web", Definition(Resources((unit,))), facilities, None)
-        scope = scope_of(unit)
-        scope.start_order.append(unit)
+        workload = SystemdWorkload("web", Definition(Resources((unit,))), facilities, leftover)
+        if scope is None:
+            scope = scope_of(unit)
+            scope.start_order.append(unit)
         workload.rescoped(scope)
         self._tasks.start_soon(workload.run)
         await trio.sleep(2)
-        assert workload.state is State.STOPPED
+        assert workload.state is found
         return workload
 
 
@@ -114,7 +122,9 @@ async def host(nursery, monkeypatch, tmp_path):
     monkeypatch.setattr(drivers, "probe", answer({}))
     for module in (deadlines, presence, starting):
         monkeypatch.setattr(module, "clock", trio.current_time)
-    return Host(nursery)
+    host = Host(nursery)
+    yield host
+    assert not host.bugs
 
 
 async def start(workload, left_s):
@@ -263,3 +273,65 @@ async def test_an_edit_ends_the_need_for_fencing_only_in_a_stopped_service(host,
         await start(workload, 100)
     workload.rescoped(edited(needs_fencing=False))
     assert workload.units[0].disk == is_running
+
+
+ORDER = ["prepare.service", "db.socket", "migrate.service", "web.socket", "announce.service"]
+"""Those that are no sockets are tasks."""
+
+
+def leave_behind(deadline):
+    files = host_files.ServiceFiles("web")
+    files.owner.touch()
+    deadlines.Deadline(files.deadline).at = deadline
+    return presence.Leftover(None, Footprint("web", ORDER), deadlines.Deadline(files.deadline))
+
+
+@pytest.mark.parametrize(
+    ("active", "was_complete", "started"),
+    [
+        (["db.socket", "web.socket"], True, []),
+        (["db.socket"], True, ["web.socket"]),
+        (["db.socket", "web.socket"], False, ORDER[4:]),
+        (["db.socket"], False, ORDER[2:]),
+    ],
+)
+async def test_a_takeover_repeats_nothing_of_a_start(host, autojump_clock, active, was_complete, started):
+    scope = scope_of(*ORDER)
+    scope.start_order += ORDER
+    for name in ORDER[::2]:
+        scope.members[name].unit.type = "oneshot"
+    if was_complete:
+        host_files.ServiceFiles("web").started.touch()
+    host.systemd.active = set(active)
+    workload = await host.manage("web.socket", scope, leave_behind(10), State.STRAY)
+    assert (workload.is_intact, workload.deadline) == (True, 10)
+    await start(workload, 10)
+    assert (host.systemd.started, host_files.ServiceFiles("web").started.exists()) == (started, True)
+
+
+async def test_a_kill_at_a_predecessors_deadline_gets_into_the_history(host, autojump_clock):
+    await trio.sleep(5)
+    await host.manage("web.socket", leftover=leave_behind(1))
+    assert [note[:2] for note in host.notes] == [("web", "killed")]
+
+
+async def test_a_start_that_raises_fails_the_service(host, autojump_clock):
+    workload = await host.manage("web.socket")
+    host.inventory.rescan = lambda *_: {}["a bug"]
+    await start(workload, 10)
+    assert (workload.state, host.bugs.pop()) == (State.FAILED, ("web", KeyError))
+    assert "internal error" in workload.detail
+
+
+async def test_a_look_that_raises_is_reported_and_tried_again(host, autojump_clock):
+    workload = await host.manage("web.socket")
+    await start(workload, 100)
+    host.systemd.refresh = lambda *_: {}["a bug"]
+    workload.wake()
+    await trio.sleep(1.5)
+    assert (workload.state, set(host.bugs), host.killed) == (State.RUNNING, {("web", KeyError)}, [])
+    del host.systemd.refresh
+    host.bugs.clear()
+    host.addresses.failure = "its address is lost"
+    await trio.sleep(2)
+    assert workload.state is State.FAILED

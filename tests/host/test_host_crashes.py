@@ -9,7 +9,7 @@ from totemd.host.shortage.crashes import note_start, recent_crashes
 @pytest.mark.parametrize(("result", "crashes"), [("success", 0), ("signal", 3), ("oom-kill", 3), ("watchdog", 3)])
 def test_only_a_runner_that_failed_has_crashed(tmp_path, monkeypatch, result, crashes):
     monkeypatch.setattr(command, "RUN", tmp_path)
-    monkeypatch.setattr(command, "kill_services", lambda: None)
+    monkeypatch.setattr(command, "replace_switch", lambda: None)
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr("sys.argv", ["totemd-services", "kill"])
     monkeypatch.setenv("SERVICE_RESULT", result)

@@ -1412,6 +1412,29 @@ MUTATIONS = (
         "jam",
     ),
     _ownership(
+        "a new runner lifts its predecessor's deadline (OWN-52)",
+        Service._pass_deadline,
+        "self.ownership.token or self.stopped",
+        "True",
+        "crash-cut",
+    ),
+    _ownership(
+        "a new runner stops what is intact (OWN-52)",
+        Service._attend_to_record,
+        "inherit(context,",
+        "context.begin_stop(UNASSIGNED); inherit(context,",
+        "crash",
+        "bystanders stop no service",
+    ),
+    _ownership(
+        "a runner that keeps crashing keeps its services (OWN-52)",
+        Leaving.flight,
+        "not has_better_node",
+        "True",
+        "crash-loop",
+        "a service fails over",
+    ),
+    _ownership(
         "a takeover does not wait for the stop (OWN-5)", Terms.takeover_s, "max(self.stop_s,", "max(0,", "slow-stop"
     ),
     _ownership("a takeover waits for one watchdog timeout (OWN-5)", Terms.takeover_s, "2 * self", "self", "jam-hang"),

@@ -86,7 +86,7 @@ class FakeWorkload:
     """
 
     detail = "exit status 1 \x1b[2J"
-    is_excused = lacks_mount = False
+    is_excused = is_intact = lacks_mount = False
     running_job = None
     started_versions = ()
     abandoned = False
@@ -275,7 +275,13 @@ class FakeHost:
         done(Power.UNKNOWN, "no route", clock())
         return lambda: None
 
-    feed_watchdog = note = lambda *_: ""
+    def stored_warnings(self, name):
+        return ()
+
+    def log_bug(self, name, error):
+        raise error
+
+    feed_watchdog = note = store_warnings = lambda *_: ""
 
 
 class Site:

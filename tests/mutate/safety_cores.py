@@ -106,7 +106,7 @@ CORES = {
     ),
     # ha/core has the lifecycle, the placement, and the model with its conditions, entries and observations.
     "ha": Core(
-        "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py"
+        "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py ha/runner/boundary.py"
         " ha/storage/counters.py ha/runner/watches/stall_watch.py node/going.py client/_contending.py",
         "ha/core ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
         " admin/test_admin_service_nodes.py diagnosis/test_health_services.py firewall",

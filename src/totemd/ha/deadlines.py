@@ -7,11 +7,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
 from pathlib import Path
-from typing import Final
 
 from totemd.host.clock import clock
 
-_UNSET: Final = struct.pack("dd", inf, 0.0)
+
+def _mapped(path: Path, *initial: float) -> "memoryview[float]":
+    """Map a file of numbers, and create it if necessary. Raises OSError."""
+    unset = struct.pack(f"{len(initial)}d", *initial)
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        if os.fstat(descriptor).st_size < len(unset):
+            os.write(descriptor, unset)
+        return memoryview(mmap.mmap(descriptor, len(unset))).cast("d")
+    finally:
+        os.close(descriptor)
 
 
 class _Shared:
@@ -20,10 +29,10 @@ class _Shared:
     def __init__(self, index: int) -> None:
         self._index = index
 
-    def __get__(self, owner: "Deadline | Pulse", kind: object) -> float:
+    def __get__(self, owner: "Deadline | Feeding | Pulse", kind: object) -> float:
         return owner.values[self._index]
 
-    def __set__(self, owner: "Deadline | Pulse", value: float) -> None:
+    def __set__(self, owner: "Deadline | Feeding | Pulse", value: float) -> None:
         owner.values[self._index] = value
 
 
@@ -36,13 +45,7 @@ class Deadline:
 
     def __init__(self, path: Path) -> None:
         """Open or create the file. Raises OSError."""
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-        try:
-            if os.fstat(descriptor).st_size < len(_UNSET):
-                os.write(descriptor, _UNSET)
-            self.values = memoryview(mmap.mmap(descriptor, len(_UNSET))).cast("d")
-        finally:
-            os.close(descriptor)
+        self.values = _mapped(path, inf, 0.0)
 
     def move(self, deadline: float) -> bool:
         """Set the deadline. Return False if that postpones one that the switch may have acted on."""
@@ -53,6 +56,17 @@ class Deadline:
     def note_active(self) -> None:
         """Record that the service may have been active until now."""
         self.overdue_s = max(self.overdue_s, clock() - self.at)
+
+
+class Feeding:
+    """How other processes may feed the watchdog after the runner's death (OWN-4)."""
+
+    until = _Shared(0)
+    timeout_s = _Shared(1)
+
+    def __init__(self, path: Path) -> None:
+        """Open or create the file. Raises OSError."""
+        self.values = _mapped(path, -inf, 0.0)
 
 
 class Pulse:

@@ -8,9 +8,9 @@
 /var/lib/totemd-services/supervisors/claims/UNIT    extends the guard to containers and guests (`runner.supervisors`)
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
-/run/totemd-services/NAME.resources                 what may be active, and is killed if the runner dies
+/run/totemd-services/NAME.resources                 what may be active, and is killed at the deadline
 /run/totemd-services/NAME.deadline                  when it is killed, and by how much it was late (`deadlines`)
-/run/totemd-services/NAME.kill.frozen               the service has no deadline, and so outlives the runner
+/run/totemd-services/NAME.kill.frozen               the service has no deadline
 /run/totemd-services/IP.address                     totemd-services added this address, and so may remove it
 """
 
@@ -28,7 +28,11 @@ from totemd.host.paths import find_paths, find_visible_paths, path_exists
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 """A random id of this host. /etc/machine-id would not do: hosts that were cloned from one image often share it."""
+WARNINGS: Final = HOST_ID.with_name("warnings")
+"""The warnings about the services' data that nobody has acknowledged yet."""
 RUN: Final = Path("/run/totemd-services")
+UNSENT_NOTES: Final = RUN / "unsent-notes"
+"""The events that the cluster's history has yet to get."""
 LEAVE_REASON: Final = RUN / "leave-reason"
 """Whoever stops the runner may say why here, in a clause that follows "because"."""
 GOING: Final = RUN / "going"
@@ -62,6 +66,8 @@ class ServiceFiles:
 
     def __init__(self, name: str) -> None:
         self.owner = RUN / f"{name}.owner"
+        self.started = RUN / f"{name}.started"
+        """Exists once the latest start has gone through all units."""
         self.environment = RUN / f"{name}.env"
         self.resources = RUN / f"{name}.resources"
         self.deadline = RUN / f"{name}.deadline"
@@ -71,7 +77,8 @@ class ServiceFiles:
 
     def remove(self) -> None:
         """Delete them all."""
-        for file in (self.owner, self.environment, self.resources, self.deadline, self.frozen, self.held_up):
+        files = self.owner, self.started, self.environment, self.resources, self.deadline, self.frozen, self.held_up
+        for file in files:
             file.unlink(missing_ok=True)
 
 

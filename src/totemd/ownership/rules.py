@@ -540,7 +540,7 @@ class Ownership:
         `last` replaces the stored record as the source of what outlasts an owner.
         """
         # Implements rule OWN-6.
-        assert self.token or self.may_claim(now)
+        assert self.token or self.may_claim(now) or self.may_inherit(now)
         assert self.record is not None
         if self._may_write(now):
             self.end_tenure(now)

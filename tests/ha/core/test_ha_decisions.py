@@ -13,7 +13,7 @@ from totemd.ha.core.lifecycle.failback import FAILBACK_S, PROVEN_S
 from totemd.ha.core.lifecycle.inheritance import ADOPT_S
 from totemd.ha.core.lifecycle.leaving import IDLE_TENURE_S
 from totemd.ha.core.lifecycle.service import Service
-from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
+from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, WARNING_S
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
 from totemd.ha.core.model.entries import as_condition
 from totemd.ha.core.model.observation import (
@@ -54,7 +54,7 @@ class Workload:
     exposure = Exposure()
     transfer = Transfer()
     abandoned = is_slow = killed = False
-    is_excused = lacks_mount = False
+    is_excused = is_intact = lacks_mount = False
     running_job = None
     started_versions = ()
     state = State.STOPPED
@@ -123,11 +123,12 @@ class Node(Workload):
     def __init__(self, cluster, nodeid):
         super().__init__(self, "web")
         self.cluster, self.nodeid, self.workloads, self.notes = cluster, nodeid, {"web": self}, []
+        self.kept_warnings = {}
         self.restart()
 
-    def restart(self, boot_id="first"):
+    def restart(self, boot_id="first", unstable_until=-inf):
         self.me = Contender(f"{self.nodeid} {self.cluster.now}", self.nodeid, f"machine {self.nodeid}")
-        self.runner, self.writes = Runner(self.me, self, boot_id), []
+        self.runner, self.writes = Runner(self.me, self, boot_id, unstable_until=unstable_until), []
 
     def workload(self, name, definition):
         workload = self.workloads.setdefault(name, Workload(self, name))
@@ -148,6 +149,15 @@ class Node(Workload):
 
     def note(self, name, event, text):
         self.notes.append((event, text))
+
+    def stored_warnings(self, name):
+        return self.kept_warnings.get(name, ())
+
+    def store_warnings(self, name, warnings):
+        self.kept_warnings[name] = warnings
+
+    def log_bug(self, name, error):
+        raise error
 
 
 class RunnerWorld:
@@ -443,13 +453,13 @@ def test_an_abandoned_service_returns_if_no_candidate_takes_it():
     [(Terms(), 0.55, ""), (Terms(), 0.62, "0.1"), (Terms(), 18.95, "18.4"), (Terms(60, 38), 2.4, ""),
      (Terms(60, 38), 3, "0.6"), (Terms(watchdog_s=5), 9, "")],
 )  # fmt: skip
-def test_a_stop_after_the_earliest_takeover_is_reported_once_the_daemon_is_back(terms, overdue_s, twice):
+def test_a_stop_after_the_earliest_takeover_is_reported(terms, overdue_s, twice):
     cluster = RunnerWorld(terms=terms)
     assert cluster.run() == [1]
     owner = cluster.nodes[1]
     owner.term, owner.overdue_s = "", overdue_s
     cluster.run(4 * terms.takeover_s, 40)
-    assert [event for event, _ in owner.notes] == ["started", "stopped"]
+    assert [event for event, _ in owner.notes] == ["started", "stopped"] + ["failed"] * bool(twice)
     owner.term = "next"
     cluster.run()
     told = [text for event, text in owner.notes if event == "failed"]
@@ -470,19 +480,6 @@ def test_a_reply_wakes_a_service_only_with_news_or_after_its_deadline(has_news, 
     assert (service.due_at == -inf) == (has_news or is_overdue)
 
 
-def test_a_late_stop_is_not_reported_to_a_daemon_that_hangs(monkeypatch):
-    cluster = RunnerWorld()
-    assert cluster.run() == [1]
-    owner = cluster.nodes[1]
-    owner.overdue_s = 20
-    with monkeypatch.context() as hanging:
-        hanging.setattr(owner.runner, "polled", lambda *reply: None)
-        cluster.run(4 * Terms().takeover_s, 40)
-    assert [event for event, _ in owner.notes] == ["started", "stopped"]
-    cluster.run()
-    assert sum("on two nodes" in text for _, text in owner.notes) == 1
-
-
 @pytest.mark.parametrize("after_reboot", [False, True])
 def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_add(after_reboot):
     cluster = RunnerWorld(revision=1)
@@ -496,10 +493,11 @@ def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_ad
     if after_reboot:
         standby.restart()
     standby.state = State.STRAY
-    assert (cluster.run(STRAY_WARNING_S), standby.state) == ([], State.STOPPED)
+    assert (cluster.run(WARNING_S), standby.state) == ([], State.STOPPED)
     assert standby.notes[-1] == ("stopped", "the service was started outside the cluster's control (details)")
     assert [one.id for one in cluster.placement.sightings.fitness[2].warnings] == ["stray:web"]
-    cluster.run(STRAY_WARNING_S / 10)
+    cluster.change(request=1)
+    cluster.run()
     assert cluster.placement.sightings.fitness[2].warnings == ()
 
 

@@ -143,6 +143,8 @@ def test_the_watchdog_is_not_fed_while_a_service_is_overdue(cause):
     elif cause == "predecessor":
         owner.workloads["s1"].state = State.STOPPED
         disturb(cluster, owner, "new runner", 0)
+        # Only an acknowledged write would renew the predecessor's deadline.
+        owner.loses_replies = True
     else:
         owner.term = ""
         cluster.now += Terms().grace_s

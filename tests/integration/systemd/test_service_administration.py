@@ -192,7 +192,7 @@ def test_a_busy_mount_blocks_neither_a_move_nor_the_kill_and_is_not_shared(hosts
     wait_for(first, "running", 2)
     sh(second, visit)
     eventually(second, lambda: has_marked_process(second))
-    sh(second, f"touch /srv/shop/old; systemctl kill --signal=KILL {RUNNER}")
+    sh(second, f"touch /srv/shop/old; systemctl kill --signal=STOP {RUNNER}")
     eventually(second, lambda: not has_marked_process(second) and second.run("test", "-e", "/srv/shop/old")[0])
 
 

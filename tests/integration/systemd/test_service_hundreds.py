@@ -80,6 +80,7 @@ def test_hundreds_of_services():
         time.sleep(20)
         check_idle_cost(cluster)
         check_second_copy(cluster)
+        check_crash(cluster)
         check_deadline(cluster)
 
 
@@ -96,6 +97,14 @@ def check_second_copy(cluster):
     cluster.shell("ling", f"touch /run/totemd-services/s{COUNT}.owner; systemctl start app@{COUNT}.service")
     event = f"stopped service s{COUNT}: the service was started outside"
     cluster.wait("the copy is stopped", lambda: event in cluster.node("ling").journal(), 5)
+
+
+def check_crash(cluster):
+    processes = "pgrep -fx 'sleep infinity' | sort"
+    before = cluster.shell("hake", processes)
+    cluster.shell("hake", f"kill -KILL {runner_pid(cluster, 'hake')}")
+    time.sleep(3 * Terms().takeover_s)
+    assert cluster.shell("hake", processes) == before
 
 
 def check_deadline(cluster):

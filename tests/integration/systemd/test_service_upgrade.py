@@ -8,7 +8,7 @@ import pytest
 from totemd_lab import faults
 from totemd_lab.booted import NAMES
 from totemd_lab.builds import snapshot
-from totemd_lab.failover import jobs
+from totemd_lab.failover import crashes, jobs
 from totemd_lab.failover.debian import IPV4, IPV6
 from totemd_lab.failover.graphs import draw_service
 from totemd_lab.failover.rounds import judged
@@ -49,6 +49,34 @@ def test_stored_services_run_once_during_the_upgrade_and_are_protected_after_it(
         for service, events in zip(services, EVENTS.values(), strict=True):
             for event in events:
                 apply(judge, event, service, random)
+
+
+def test_an_upgrade_restarts_no_service_in_maintenance_and_the_new_runner_outlasts_a_crash(tmp_path):
+    random = Random(0)
+    services = [draw_service(random, number, [shape]) for number, shape in enumerate(("wrapper", "mount"))]
+    for number, service in enumerate(services, 50):
+        service.addresses = [f"{IPV4.format(number)}/24", f"{IPV6.format(number)}/64"]
+        service.running_on, service.options = (), "--prefer hake --grace 8"
+    workers = [unit for service in services for unit in service.workers]
+    with ExitStack() as stack:
+        released = require_release(stack, PREVIOUS_RELEASE)
+        present = snapshot(stack, plain=True)
+        judge = stack.enter_context(judged(released, ["ifupdown"] * 3, tmp_path))
+        judge.add(services)
+        judge.settle()
+        for service in services:
+            judge.command("hake", f"totemctl service move {service.name} hake")
+        owner = judge.cluster.node("hake")
+        first = len(judge.holders.samples()) - 1
+        with crashes.same_processes(owner, workers):
+            judge.command("hake", "totemctl service maintenance on")
+            for node in NAMES:
+                judge.cluster.upgrade(node, present)
+                judge.cluster.wait_for_member(node)
+            judge.command("hake", "totemctl service maintenance off")
+            judge.settle()
+            crashes.crash_once(owner, workers, random, judge.watch)
+        assert judge.interrupted(first) == []
 
 
 def fail_over(judge, source, target):

@@ -113,4 +113,6 @@ def test_parts_pass_between_running_services_and_addresses_come_without_a_restar
 
         # The dead man's switch knows of the added address. The kernel would keep it for most of the grace period.
         sh(first, "systemctl mask --runtime totemd-services; systemctl kill --kill-whom=main -s KILL totemd-services")
+        end_deadline = "dd if=/dev/zero of=$file bs=8 count=1 conv=notrunc"
+        sh(first, f"for file in /run/totemd-services/*.deadline; do {end_deadline}; done")
         wait_for("the addresses are gone", lambda: not addresses(first), 10)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple, Protocol, TypeAlias
 
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import Observation
 from totemd.ha.core.model.reports import Exposure, ManagedUnit
@@ -86,6 +87,10 @@ class Workload(Protocol):
     @property
     def abandoned(self) -> bool:
         """Whether the service is FAILED and must move: a unit that someone had stopped stays down, or a disk hangs."""
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether a runner has started what is active, no stop of it has begun, and its deadline has not passed."""
 
     @property
     def is_excused(self) -> bool:
@@ -186,6 +191,7 @@ class Workload(Protocol):
     def expire_at(self, deadline: float | None) -> None:
         """Have the host stop the service at `deadline`, even if totemd-services hangs or dies.
 
+        Until the first call, the deadline is the one that an earlier runner has set.
         None cancels the stop. This is called after every poll, so it must be cheap. A running
         service whose previous deadline has already passed is killed, and becomes FAILED.
         """
@@ -228,3 +234,12 @@ class Host(Protocol):
 
         `event` is "started", "stopped", "stayed", "failed", "interrupted", "blocked", "fenced" or "unfenced".
         """
+
+    def stored_warnings(self, name: str) -> tuple[Condition, ...]:
+        """Return what this or an earlier runner has last passed to `store_warnings`."""
+
+    def store_warnings(self, name: str, warnings: tuple[Condition, ...]) -> None:
+        """Keep the warnings of service `name` across restarts and reboots."""
+
+    def log_bug(self, name: str, error: Exception) -> None:
+        """Log an unexpected exception about service `name`."""

@@ -1,4 +1,4 @@
-"""Tells floating addresses from the host's own, and removes them. It works without the runner, and imports little.
+"""Tells floating addresses from the host's own, and renews or removes them without the runner. It imports little.
 
 The marker file IP.address exists from before an address is added until it is gone. It contains the subnet's prefix
 length and the address's routing table (0 for none). If it is empty or damaged, it covers the address with any
@@ -8,17 +8,19 @@ prefix length.
 import errno
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from totemd.ha.host_files import RUN
 from totemd.host import netlink
-from totemd.host.clock import clock
+from totemd.host.clock import SLOWEST_RATE, clock
 from totemd.host.netlink import Assignment
 from totemd.host.paths import find_paths
 
+EXPIRY_DELAY_S: Final = 1.0
+"""The longest delay between the end of an address's lifetime and its removal by the kernel."""
 RESET_S: Final = 0.1
 """The longest time for which the reset of connections may delay a removal."""
 
@@ -36,8 +38,11 @@ class Marker(NamedTuple):
 
     def covers(self, found: Assignment) -> bool:
         """Return whether a runner made this assignment of the marked address, rather than the administrator."""
-        is_single = found.prefix == 8 * len(found.packed) and bool(found.flags & netlink.IFA_F_NOPREFIXROUTE)
-        return is_single or not self.prefix
+        return _is_floating(found) or not self.prefix
+
+
+def _is_floating(found: Assignment) -> bool:
+    return found.prefix == 8 * len(found.packed) and bool(found.flags & netlink.IFA_F_NOPREFIXROUTE)
 
 
 def marker_path(ip: str) -> Path:
@@ -59,14 +64,48 @@ def marked() -> list[str]:
     return [path.stem for path in find_paths(RUN, "*.address")]
 
 
-def remove_floating(ips: Iterable[str], *, resets: bool = False) -> None:
-    """Remove those of `ips` that a runner has added, with their routes. After a failure, the marker stays."""
+def lifetime_s(deadline: float, now: float) -> int:
+    """Return the lifetime with which the kernel removes an address by `deadline`. One second is its minimum."""
+    return int(max(1, (deadline - now - EXPIRY_DELAY_S) * SLOWEST_RATE))
+
+
+def renewal(link: int, packed: bytes, seconds: int) -> bytes:
+    """Return the netlink request that adds a floating address or sets its lifetime."""
+    flags, preferred_s = netlink.IFA_F_NOPREFIXROUTE, seconds
+    if len(packed) == 16:
+        flags, preferred_s = flags | netlink.IFA_F_NODAD, 0
+    times = struct.pack("=II8x", preferred_s, seconds)
+    body = netlink.address_body(link, packed, 8 * len(packed))
+    body += netlink.pack({netlink.IFA_CACHEINFO: times, netlink.IFA_FLAGS: netlink.U32.pack(flags)})
+    return netlink.request(netlink.RTM_NEWADDR, body, netlink.NLM_F_CREATE | netlink.NLM_F_REPLACE)
+
+
+def _read_markers(ips: Iterable[str]) -> tuple[dict[bytes, Marker], dict[bytes, str]]:
+    """Return the marker and the text of those of `ips` that have a marker."""
     markers, names = {}, {}
     for ip in ips:
         with suppress(OSError, ValueError):
             packed = socket.inet_pton(socket.AF_INET6 if ":" in ip else socket.AF_INET, ip)
             if marker := read_marker(ip):
                 markers[packed], names[packed] = marker, ip
+    return markers, names
+
+
+def prolong_floating(deadlines: Mapping[str, float]) -> None:
+    """Renew the addresses that a dead runner has added, each up to its deadline. Raises OSError."""
+    markers, names = _read_markers(deadlines)
+    if not markers:
+        return
+    found = [one for one in netlink.assignments() if one.packed in markers and _is_floating(one)]
+    now = clock()
+    netlink.change([renewal(one.link, one.packed, lifetime_s(deadlines[names[one.packed]], now)) for one in found])
+    # A renewal also brings back an address that another process has just removed at its deadline.
+    withdraw({packed: marker for packed, marker in markers.items() if clock() >= deadlines[names[packed]]})
+
+
+def remove_floating(ips: Iterable[str], *, resets: bool = False) -> None:
+    """Remove those of `ips` that a runner has added, with their routes. After a failure, the marker stays."""
+    markers, names = _read_markers(ips)
     with suppress(OSError):
         for packed in withdraw(markers, resets=resets):
             marker_path(names[packed]).unlink(missing_ok=True)

@@ -83,9 +83,9 @@ def kill(cgroup: str) -> None:
         kill_each(cgroup)
 
 
-def kill_each(cgroup: str) -> None:
-    """Kill a cgroup's processes one by one, except the caller."""
-    seen = {os.getpid()}
+def kill_each(cgroup: str, spared: Collection[int] = ()) -> None:
+    """Kill a cgroup's processes one by one, except the caller and those in `spared`."""
+    seen = {os.getpid(), *spared}
     for _ in range(KILL_ROUNDS_MAX):
         if not (new := cgroup_processes(cgroup) - seen):
             return

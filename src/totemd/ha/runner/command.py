@@ -15,7 +15,7 @@ from totemd.errors import OperatorError
 from totemd.ha.core.model.templates import unescape
 from totemd.ha.host_files import RESTART_SOCKET, RUN
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.deadman import Deadman, kill_services
+from totemd.ha.runner.deadman import Deadman, replace_switch
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
 from totemd.host.service_manager import notify_service_manager
 from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
@@ -38,7 +38,7 @@ _COMMANDS: Final = {
     "run": "run this node's services (for use by systemd only)",
     "stop": "move services to other nodes, and stop totemd-services until totemd starts again",
     "hold": "let services outlast a restart of totemd that is about to begin (for use by systemd only)",
-    "kill": "kill the services that a dead totemd-services has left (for use by systemd only)",
+    "kill": "kill the services of a dead totemd-services at their deadline (for use by systemd only)",
     "container": "start a container, or clean up after it (for use by systemd only)",
     "qemu": "start or stop a virtual machine (for use by systemd only)",
     "drbd": "keep this host's disk after a DRBD verify (the other actions are for use by systemd and DRBD only)",
@@ -133,7 +133,7 @@ def main() -> int:
 
 
 def _run(device: Path) -> None:
-    # The unit ends the services if the runner dies, and ensures that a host has only one runner.
+    # The unit keeps the deadlines in force if the runner dies, and ensures that a host has only one runner.
     if systemctl("show", "--value", "--property=MainPID", RUNNER_UNIT).stdout.strip() != str(os.getpid()):
         raise OperatorError(f"this command works only under systemd's supervision; use: systemctl start {RUNNER_UNIT}")
     # A collection writes to every object, which would unshare the pages that the dead man's switch inherits.
@@ -151,7 +151,7 @@ def _run(device: Path) -> None:
 def _clean_up() -> None:
     if "SERVICE_RESULT" not in os.environ:
         raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")
-    kill_services()
+    replace_switch()
     # Only systemd knows of every clean stop: a runner that still waits for the daemon dies of the signal.
     if os.environ["SERVICE_RESULT"] == "success":
         from totemd.host.shortage.crashes import note_clean_stop

@@ -1,7 +1,7 @@
 """The runner's end of the dead man's switch, a child process that ends the services in time [OWN-3].
 
-`enforcer` is that process. If it is killed together with the runner, the unit's ExecStopPost= does its work. trio is
-imported late here, so that the child and that command stay small.
+`enforcer` is that process, and outlives the runner. In case both have died, the unit's ExecStopPost= starts another.
+trio is imported late here, so that the child and that command stay small.
 """
 
 import gc
@@ -10,16 +10,16 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from math import inf
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple
 
 from totemd.admin.service_units import RUNNER_UNIT
 from totemd.ha.deadlines import Pulse
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.enforcer import PACKET_BYTES, STATUS_BYTES, Enforcer, Status, feed_systemd
-from totemd.ha.runner.footprint import Footprint, Killer
+from totemd.ha.runner.enforcer import PACKET_BYTES, STATUS_BYTES, Enforcer, Status, feed_systemd, other_processes
+from totemd.ha.runner.footprint import Footprint, Killer, load_all
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import RETRY_S
 
@@ -36,6 +36,8 @@ ANSWER_S: Final = 10.0
 """A child that leaves a request unanswered for this long is replaced."""
 KILL_ANSWER_S: Final = 0.15
 CONFIRM_TRIES: Final = 30
+EXIT_WAIT_S: Final = 0.5
+"""How long to wait for killed predecessors, which may hold the watchdog."""
 
 
 class _Kill(NamedTuple):
@@ -45,9 +47,33 @@ class _Kill(NamedTuple):
     at: float
 
 
-def kill_services() -> None:
-    """End all services that are active on this host, except those in maintenance."""
-    Enforcer().end_all()
+def replace_switch() -> None:
+    """Start a switch for the services of a runner that has ended, and kill whatever else is left in its unit.
+
+    Return at once, so that the next runner can start. If the host lacks the means, return only after the deadlines.
+    """
+    with suppress(OSError):
+        reader, writer = os.pipe()
+        caller = os.getpid()
+        if not os.fork():
+            _succeed(caller, writer)
+        os.close(writer)
+        if os.read(reader, 1):
+            return
+    Enforcer().outlast()
+
+
+def _succeed(caller: int, done: int) -> None:
+    with _as_switch():
+        footprints = load_all()
+        enforcer = Enforcer(footprints, {one.name for one in footprints})
+        if enforcer.get_ready():
+            enforcer.predecessors = other_processes() - {caller}
+            for cgroup in cgroups.find([RUNNER_UNIT]):
+                cgroups.kill_each(cgroup, spared=[caller])
+            if enforcer.has_deadlines:
+                os.write(done, b"1")
+        enforcer.outlast()
 
 
 class Deadman:
@@ -56,7 +82,10 @@ class Deadman:
     def __init__(self) -> None:
         self.pulse = Pulse()
         self._deadline, self._sent_at = inf, -inf
-        self._footprints: dict[str, Footprint] = {}
+        self._footprints = {footprint.name: footprint for footprint in load_all()}
+        self._inherited = set(self._footprints)
+        """The services of an earlier runner, until this one has attended to them."""
+        self._predecessors = other_processes()
         self._unreleased: dict[str, int] = {}
         """The services that the child may act on, each with the number of the last request about it."""
         self._kills: dict[str, _Kill] = {}
@@ -96,7 +125,8 @@ class Deadman:
 
     def watch(self, footprint: Footprint, *, is_new: bool = True) -> None:
         """Have a service killed at the time in its `Deadline`. `is_new` says that this file has just been created."""
-        if is_new or footprint != self._footprints.get(footprint.name):
+        if is_new or footprint.name in self._inherited or footprint != self._footprints.get(footprint.name):
+            self._inherited.discard(footprint.name)
             self._footprints[footprint.name] = footprint
             self._unreleased[footprint.name] = self._send("watch" if is_new else "update", footprint)
             self._killer.reserve(sum(one.can_block for one in self._footprints.values()))
@@ -112,6 +142,27 @@ class Deadman:
             await trio.sleep(RETRY_S)
         raise OSError(self.problem or "the dead man's switch was not ready in time")
 
+    async def take_over(self, last_deadline: float) -> None:
+        """Kill the earlier switch, once this one is ready or the inherited services' last deadline has passed."""
+        import trio
+
+        while self._has_predecessors() and clock() < last_deadline:
+            with suppress(OSError):
+                await self.confirm()
+                break
+        for pid in self._predecessors & other_processes():
+            # A switch leads a group with its systemctl.
+            cgroups.kill_processes([-pid, pid])
+        with trio.move_on_after(EXIT_WAIT_S):
+            while self._has_predecessors():
+                await trio.sleep(0.01)
+
+    def _has_predecessors(self) -> bool:
+        # A listing without this process's own switch has failed.
+        if self._predecessors and (others := other_processes()):
+            self._predecessors &= others
+        return bool(self._predecessors)
+
     def kill(self, footprints: Collection[Footprint]) -> None:
         """Have these services killed now. If the child is missing or has not answered, a repeated call does it here."""
         now, wanted = clock(), [one for one in footprints if one.name not in self._releasing]
@@ -125,7 +176,11 @@ class Deadman:
 
     async def release(self, name: str) -> bool:
         """Withdraw a service of which nothing is left. Return False if a kill of it is still under way."""
+        # An unmount outlasts the entry in the mount table, and also the kill of the process that has begun it.
+        if name in self._footprints and self._footprints[name].mounts and self._has_predecessors():
+            return False
         self._footprints.pop(name, None)
+        self._inherited.discard(name)
         if name in self._unreleased:
             self._releasing.add(name)
             try:
@@ -206,7 +261,7 @@ class Deadman:
             with ours, theirs:
                 self._child = os.fork()
                 if not self._child:
-                    _stand_by(theirs.fileno(), runner, self.pulse, self._footprints.values())
+                    _stand_by(theirs.fileno(), runner, self.pulse, self._footprints.values(), self._inherited)
                 ours.setblocking(False)
                 self._channel, self._status = ours.detach(), Status()
         except OSError as error:
@@ -215,26 +270,35 @@ class Deadman:
         self._unreleased |= dict.fromkeys(self._footprints, self._send("wake", None))
 
 
-def _stand_by(channel: int, runner: int, pulse: Pulse, footprints: Collection[Footprint]) -> NoReturn:
-    try:
-        # The runner's garbage would close descriptors whose numbers are in use again.
-        gc.freeze()
-        signal.set_wakeup_fd(-1)
-        # systemd sends these to all of the unit's processes.
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGALRM):
-            signal.signal(number, lambda *_: None)
+def _stand_by(
+    channel: int, runner: int, pulse: Pulse, footprints: Collection[Footprint], inherited: Collection[str]
+) -> None:
+    with _as_switch():
         os.closerange(3, channel)
         os.closerange(channel + 1, max(map(int, os.listdir("/proc/self/fd"))) + 1)
-        enforcer, requests = Enforcer(footprints), socket.socket(fileno=channel)
+        enforcer, requests = Enforcer(footprints, inherited), socket.socket(fileno=channel)
+        if inherited:
+            enforcer.predecessors = other_processes() - {runner}
         try:
             enforcer.serve(requests, pulse)
         finally:
             if os.getppid() == runner:
                 cgroups.kill_processes([runner])
-            enforcer.end_all()
-        # A check command that ignores SIGTERM would keep systemd from starting a new runner.
-        for cgroup in cgroups.find([RUNNER_UNIT]):
-            cgroups.kill_each(cgroup)
+            enforcer.outlast()
+
+
+@contextmanager
+def _as_switch() -> Iterator[None]:
+    """Enclose the whole life of a forked switch."""
+    try:
+        # The parent's garbage would close descriptors whose numbers are in use again.
+        gc.freeze()
+        os.setpgid(0, 0)
+        signal.set_wakeup_fd(-1)
+        # `systemctl kill` and a host's shutdown send these to all of the unit's processes.
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGALRM):
+            signal.signal(number, lambda *_: None)
+        yield
     except Exception as error:
         sys.excepthook(type(error), error, error.__traceback__)
     finally:

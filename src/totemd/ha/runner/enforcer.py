@@ -2,9 +2,13 @@
 
 Before it confirms that it watches a service, it has all that it needs to end it: see `Reserve` and `Killer`.
 
+Only a deadline ends a service. When the runner has died, the switch goes on by itself: it keeps the addresses and the
+watchdog alive, until each deadline has passed or its successor kills it. A successor is a switch that is ready: that
+of the unit's ExecStopPost=, and then that of the next runner. The deadlines are files, so all of them see the same.
+
 The runner sends JSON lines of the form [number, verb, argument], and gets a `Status` after each change:
 
-    watch FOOTPRINT    end this service at the time in its `Deadline`, or when the runner dies
+    watch FOOTPRINT    end this service at the time in its `Deadline`
     update FOOTPRINT   the same, if that file has not been replaced
     kill FOOTPRINTS    end these now
     release NAME       forget this service, unless work on it is still under way
@@ -20,25 +24,25 @@ import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import count
 from math import inf
 from typing import Final, NamedTuple
 
+from totemd.admin.service_units import RUNNER_UNIT
 from totemd.ha.deadlines import Deadline, Pulse
-from totemd.ha.host_files import ServiceFiles, active_services
+from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.address_removal import marker_path
-from totemd.ha.runner.footprint import Footprint, Killer, load, rehearse
+from totemd.ha.runner.address_removal import marker_path, prolong_floating
+from totemd.ha.runner.footprint import Footprint, Killer, load_all, rehearse
 from totemd.ha.runner.kill_log import log_kill
-from totemd.ha.runner.watchdog import left_armed
+from totemd.ha.runner.watchdog import Watchdog, left_armed
 from totemd.host.clock import SLOWEST_RATE, clock
 from totemd.host.paths import path_exists
 from totemd.host.portability import system_call
 from totemd.host.service_manager import notify_service_manager
 from totemd.host.shortage.deadline import SLEEP_MAX_S, Reserve
 
-KILL_ROUNDS: Final = 30
-"""How often a kill is repeated in quick succession, because systemd goes on to run a unit's further commands."""
+KILL_ROUNDS_S: Final = 3.0
+"""For how long a kill is repeated in quick succession, because systemd goes on to run a unit's further commands."""
 KILL_ROUND_S: Final = 0.1
 SILENT_S: Final = 0.5
 """A working runner shows a sign of life more often than this."""
@@ -70,9 +74,18 @@ def feed_systemd(deadline: float) -> None:
     notify_service_manager(f"WATCHDOG_USEC={int(timeout_s * 1e6)}", "WATCHDOG=1", wait_s=0)
 
 
+def other_processes() -> set[int]:
+    """Return what else runs in the runner's unit."""
+    with suppress(OSError):
+        return cgroups.processes(RUNNER_UNIT) - {os.getpid()}
+    return set()
+
+
 class _Watched:
-    def __init__(self, footprint: Footprint) -> None:
+    def __init__(self, footprint: Footprint, *, is_inherited: bool = False) -> None:
         self.footprint = footprint
+        self.is_inherited = is_inherited
+        """Whether it is a dead runner's, and no living one has attended to it yet."""
         self.deadline: Deadline | None = None
         """None while its file cannot be opened."""
         self.ending: _Ending | None = None
@@ -90,19 +103,25 @@ class _Ending:
         self.is_active = False
         """Whether the last look has found a part of the service."""
         self.systemd_knows = False
+        self.is_repeated = False
+        """Whether an earlier switch has acted, so that only what is seen counts as late."""
 
     def is_recent(self, now: float) -> bool:
-        return now < self.began_at + KILL_ROUNDS * KILL_ROUND_S
+        return now < self.began_at + KILL_ROUNDS_S
 
 
 class Enforcer:
     """Ends services for the runner, and in its place."""
 
-    def __init__(self, footprints: Collection[Footprint] = ()) -> None:
+    def __init__(self, footprints: Collection[Footprint] = (), inherited: Collection[str] = ()) -> None:
         self._reserve = Reserve()
         self._killer = Killer()
         self._stopper = _Stopper(self._killer)
-        self._watched = {footprint.name: _Watched(footprint) for footprint in footprints}
+        self._watched = {one.name: _Watched(one, is_inherited=one.name in inherited) for one in footprints}
+        self._watchdog: Watchdog | None = None
+        """The device that the dead runner has left armed."""
+        self.predecessors: set[int] = set()
+        """The processes that this one has replaced. One that is killed in an unmount lasts until that has ended."""
         self._number = 0
         self._is_prepared = False
         self._unread = b""
@@ -131,41 +150,55 @@ class Enforcer:
             if poller.poll(1000 * self._reserve.timeout_s(next_at - clock())) and not self._read(channel):
                 return
 
-    def end_all(self) -> None:
-        """End all services except those in maintenance, now that the runner is gone."""
+    def get_ready(self) -> bool:
+        """Get what it takes to end the services. Return whether that has worked."""
+        status = self._prepare(is_idle=True)
+        return not (status.failure or status.shortage)
+
+    @property
+    def has_deadlines(self) -> bool:
+        return any(one.due_at < inf for one in self._watched.values())
+
+    def outlast(self) -> None:
+        """End each service at its deadline, now that the runner is gone. Return when no deadline is left."""
         self._reserve.open_up()
-        with suppress(OSError):
-            for name in active_services():
-                with suppress(OSError):
-                    if (footprint := load(name)) != Footprint(name):
-                        self._watch(footprint)
-        for name, one in self._watched.items():
-            if not path_exists(ServiceFiles(name).frozen):
-                one.ending = one.ending or _Ending(clock())
+        for footprint in load_all():
+            self._watch(footprint)
         self._reserve_threads()
-        self._open_deadlines()
         self._stopper.has_run = False
-        for rounds in count():
-            endings = self._end(clock(), is_alone=True)
+        began_at = clock()
+        while True:
+            self._open_deadlines()
+            now = clock()
+            for name, one in self._watched.items():
+                is_unreadable = one.deadline is None and not path_exists(ServiceFiles(name).frozen)
+                one.ending = (one.ending or _Ending(now)) if now >= one.due_at or is_unreadable else None
+            endings = self._end(now, is_alone=True)
+            waiting = [one for one in self._watched.values() if not one.ending and one.due_at < inf]
+            with suppress(OSError, MemoryError):
+                prolong_floating({ip: one.due_at for one in waiting for ip in one.footprint.ips})
+            is_recent = any(one.is_recent(now) for one in endings)
             is_over = not (any(one.is_active for one in endings) or self._killer.jobs - {_STOP_JOB})
             # Once systemctl has run, the host can also start a new runner, which reports a stop that has failed.
             has_successor = self._stopper.has_run or all(one.systemd_knows for one in endings)
-            may_end = (is_over and has_successor) or (rounds >= KILL_ROUNDS and (is_over or has_successor))
-            if self._settle_watchdog(retries=rounds < KILL_ROUNDS) and may_end:
+            may_end = (is_over and has_successor) or (not is_recent and (is_over or has_successor))
+            if self._settle_watchdog(retries=now < began_at + KILL_ROUNDS_S or is_recent) and may_end and not waiting:
                 return
-            time.sleep(self._reserve.timeout_s(KILL_ROUND_S))
+            next_at = min([now + KILL_ROUND_S, *(one.due_at for one in waiting)])
+            time.sleep(self._reserve.timeout_s(next_at - clock()))
 
     def _settle_watchdog(self, *, retries: bool) -> bool:
-        """Disarm the watchdog if nothing is left to fence. Return whether this process may leave it as it is."""
+        """Feed the watchdog, or disarm it if nothing is left to fence. Return whether it may be left as it is."""
         with suppress(OSError, MemoryError, RuntimeError):
             if (found := left_armed()) is None:
                 return True
-            watchdog, names = found
+            watchdog = self._watchdog = self._watchdog or found[0]
+            watchdog.prolong()
             # A successor might not see an unmount that hangs, and would avert the reset.
-            if any(map(self._killer.is_busy, names)):
+            if any(map(self._killer.is_busy, found[1])):
                 return False
             # The device is busy until the runner has exited.
-            if not all(map(self._has_ended, names)) or not watchdog.feed(0):
+            if not all(map(self._has_ended, found[1])) or not watchdog.feed(0):
                 return True
         return not retries
 
@@ -174,13 +207,12 @@ class Enforcer:
         if (watched := self._watched.get(name)) is None:
             return not path_exists(ServiceFiles(name).resources)
         if watched.ending is None:
-            return path_exists(ServiceFiles(name).frozen)
+            return watched.due_at == inf
         # Only a runner can tell whether a stop command has worked, or has followed all processes that escape.
         found = watched.footprint
         if found.spared or found.escaped or not watched.ending.systemd_knows:
             return False
-        # Only the switch itself knows that its unmounts have returned.
-        if found.mounts and not self._is_prepared:
+        if found.mounts and not (self._is_prepared and self.predecessors.isdisjoint(other_processes())):
             return False
         return not (found.remains() or any(path_exists(marker_path(ip)) for ip in found.ips))
 
@@ -198,7 +230,7 @@ class Enforcer:
                 footprint = Footprint(*argument)
                 self._watched[footprint.name] = _Watched(footprint)
             elif verb == "update":
-                self._watch(Footprint(*argument))
+                self._watch(Footprint(*argument)).is_inherited = False
             elif verb == "kill":
                 self._reserve.open_up()
                 self._killer.kill([Footprint(*one) for one in argument])
@@ -212,8 +244,10 @@ class Enforcer:
         if (watched := self._watched.pop(name, None)) and watched.ending:
             self._look({watched: watched.ending})
 
-    def _watch(self, footprint: Footprint) -> None:
-        self._watched.setdefault(footprint.name, _Watched(footprint)).footprint = footprint
+    def _watch(self, footprint: Footprint) -> _Watched:
+        watched = self._watched.setdefault(footprint.name, _Watched(footprint, is_inherited=True))
+        watched.footprint = footprint
+        return watched
 
     def _prepare(self, *, is_idle: bool) -> Status:
         failure = shortage = ""
@@ -248,19 +282,23 @@ class Enforcer:
             self._reserve.open_up()
             # A look would delay a kill that is in time. For a late one, it is the only evidence.
             new = (watched for watched, ending in due.items() if ending.next_round_at == ending.began_at)
-            self._look({watched: due[watched] for watched in new if now > watched.due_at + KILL_ROUND_S})
+            late = {watched: due[watched] for watched in new if now > watched.due_at + KILL_ROUND_S}
+            for one, ending in late.items():
+                ending.is_repeated = one.is_inherited and not os.access(ServiceFiles(one.footprint.name).owner, os.F_OK)
+            self._look(late)
             self._killer.kill([one.footprint for one in due])
             self._look(due)
             for one, ending in due.items():
-                if ending.next_round_at == ending.began_at:
-                    cause = "its deadline has passed" if now >= one.due_at else "its runner has ended"
+                if ending.next_round_at == ending.began_at and (ending.is_active or not ending.is_repeated):
+                    cause = "its deadline has passed" if one.deadline else "its deadline cannot be read"
                     log_kill(f"what is left of service {one.footprint.name}, because {cause}")
                 ending.next_round_at = clock() + (KILL_ROUND_S if ending.is_recent(now) else SLEEP_MAX_S)
-        if is_alone:
-            self._stopper.stop({ending: one.footprint for one, ending in endings.items()})
+        if unattended := {ending: one.footprint for one, ending in endings.items() if is_alone or one.is_inherited}:
+            self._stopper.stop(unattended)
             # What a stop command ends is not visible here.
             for one, ending in due.items():
-                if one.deadline and one.footprint.spared and not ending.systemd_knows:
+                is_unseen = one.footprint.spared and not (ending.systemd_knows or ending.is_repeated)
+                if is_unseen and ending in unattended and one.deadline:
                     one.deadline.note_active()
         else:
             self._stopper.cancel()

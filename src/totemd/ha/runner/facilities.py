@@ -16,6 +16,10 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 
+def _raise(_name: str, error: Exception) -> None:
+    raise error
+
+
 @record
 class Facilities:
     """The callbacks take the service's name."""
@@ -41,3 +45,5 @@ class Facilities:
     vetter: Vetter | None = None
     """Only an unchecked definition needs it."""
     is_virtual: bool = False
+    note_bug: Callable[[str, Exception], object] = _raise
+    """Logs an unexpected exception, and shows it as a warning."""

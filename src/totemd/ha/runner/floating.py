@@ -8,22 +8,29 @@
 
 import errno
 import os
-import struct
 from ipaddress import ip_interface
 from itertools import count
 from math import inf
 from typing import Final
 
 from totemd.ha.host_files import update
-from totemd.ha.runner.address_removal import Marker, marked, marker_path, read_marker, subnet, withdraw
+from totemd.ha.runner.address_removal import (
+    EXPIRY_DELAY_S,
+    Marker,
+    lifetime_s,
+    marked,
+    marker_path,
+    read_marker,
+    renewal,
+    subnet,
+    withdraw,
+)
 from totemd.ha.runner.interfaces import Interfaces, Link, Unusable
 from totemd.host import netlink
 from totemd.host.clock import SLOWEST_RATE, clock
 from totemd.host.netlink import U32
 
 FOREVER: Final = 0xFFFFFFFF
-EXPIRY_DELAY_S: Final = 1.0
-"""The longest delay between the end of an address's lifetime and its removal by the kernel."""
 FIRST_TABLE: Final = 540_500_000
 # Priorities of routing rules.
 BEFORE_MAIN: Final = 32765
@@ -49,8 +56,7 @@ class Lifetime:
         if deadline == inf:
             self.seconds, self.ends = FOREVER, inf
         else:
-            # One second is the kernel's minimum.
-            self.seconds = int(max(1, (deadline - now - EXPIRY_DELAY_S) * SLOWEST_RATE))
+            self.seconds = lifetime_s(deadline, now)
             self.ends = now + self.seconds / SLOWEST_RATE
         interval_s = (self.ends - now) * SLOWEST_RATE / (2 if self.seconds > 1 else 3)
         self.early, self.due = now + interval_s / 2, now + interval_s
@@ -150,15 +156,9 @@ class FloatingAddress:
         """Return the netlink request that adds the address or sets its lifetime."""
         assert self.link is not None
         self.lifetime.renew(deadline, now)
-        lifetime_s = self.lifetime.seconds
-        if self._renewal[0] != lifetime_s:
-            flags, preferred_s = netlink.IFA_F_NOPREFIXROUTE, lifetime_s
-            if len(self.packed) == 16:
-                flags, preferred_s = flags | netlink.IFA_F_NODAD, 0
-            times = struct.pack("=II8x", preferred_s, lifetime_s)
-            body = netlink.address_body(self.link.index, self.packed, 8 * len(self.packed))
-            body += netlink.pack({netlink.IFA_CACHEINFO: times, netlink.IFA_FLAGS: U32.pack(flags)})
-            self._renewal = lifetime_s, netlink.request(netlink.RTM_NEWADDR, body, _CREATE_OR_REPLACE)
+        seconds = self.lifetime.seconds
+        if self._renewal[0] != seconds:
+            self._renewal = seconds, renewal(self.link.index, self.packed, seconds)
         return self._renewal[1]
 
     def _routing(self, link: Link, table: int) -> list[bytes]:

@@ -14,7 +14,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Final, NamedTuple
 
-from totemd.ha.host_files import ServiceFiles
+from totemd.ha.host_files import ServiceFiles, active_services
 from totemd.ha.mounts import table, users
 from totemd.ha.mounts.stack import Stack
 from totemd.ha.runner import cgroups, migrations
@@ -75,6 +75,17 @@ def load(name: str) -> Footprint:
         stored = json.loads(ServiceFiles(name).resources.read_bytes())
         return Footprint(**migrations.footprint_in(stored, name))
     return Footprint(name)
+
+
+def load_all() -> list[Footprint]:
+    """Return the footprints of all services that may be active, as far as they can be read."""
+    found = []
+    with suppress(OSError):
+        for name in active_services():
+            with suppress(OSError):
+                if (footprint := load(name)) != Footprint(name):
+                    found.append(footprint)
+    return found
 
 
 class Killer:

@@ -165,7 +165,7 @@ class Inquiries:
             with anyio.move_on_after(limit_s):
                 return encode(await self._assess(inquiry))
         except Exception as error:
-            # A question must never end the runner, whose services would be killed.
+            # A question must never end the runner.
             cause = str(error) or repr(error)
         return encode(Assessment(problem=f"the service could not be examined: {cause}"))
 

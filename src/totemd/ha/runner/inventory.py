@@ -2,6 +2,7 @@
 
 import os
 import re
+import traceback
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -152,6 +153,11 @@ class Inventory:
                     self.error = f"cannot examine the units: {error}"
                     self._confirmed = {}
                     self._complain(self.error)
+                except Exception as error:
+                    # A scan is about one service more often than not. Running services do not need it (OWN-53).
+                    self.error = f"cannot examine the units: an internal error ({type(error).__name__})"
+                    self._confirmed = {}
+                    self._complain("".join(traceback.format_exception(error)))
                 self.is_settled = not (self.error or self._outdated.is_set())
                 scanned.set()
                 self._note_progress()

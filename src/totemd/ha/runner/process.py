@@ -8,9 +8,12 @@ import signal
 import socket
 import sys
 import threading
+import traceback
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +29,7 @@ from totemd.files.trust import root_only
 from totemd.ha import host_files
 from totemd.ha.core.local.check_times import Standbys, standbys_of
 from totemd.ha.core.local.stalls import Partner
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
@@ -33,7 +37,7 @@ from totemd.ha.core.model.memory import capacity_mib
 from totemd.ha.core.model.paths import DEFINITIONS, FLAG, ROOT
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
-from totemd.ha.core.node.runner import Runner
+from totemd.ha.core.node.runner import CRASHES_MAX, Runner
 from totemd.ha.core.placing.eligibility import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
 from totemd.ha.fencing.agent import call_stored
@@ -41,9 +45,10 @@ from totemd.ha.host_files import HOST_ID as HOST_ID
 from totemd.ha.node_names import NodeNames
 from totemd.ha.runner import review, trials
 from totemd.ha.runner.activation.jobs import SharedJobs
-from totemd.ha.runner.activation.presence import Leftover, read_leftovers
+from totemd.ha.runner.activation.presence import Leftover, read_leftovers, why_killed
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.audits.surveyor import Surveyor
+from totemd.ha.runner.boundary import RETRY_S, contained
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.footprint import Footprint
@@ -53,7 +58,7 @@ from totemd.ha.runner.hazards import all_hazards
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.journal import Journal
-from totemd.ha.runner.notes import Notes
+from totemd.ha.runner.notes import Notes, StoredWarnings
 from totemd.ha.runner.pacing import Heap, Pacer
 from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.units import template_of
@@ -65,6 +70,7 @@ from totemd.host import usage
 from totemd.host.clock import clock, sleep_s
 from totemd.host.paths import path_exists
 from totemd.host.service_manager import notify_service_manager, one_line
+from totemd.host.shortage.crashes import RECENT_S, recent_crashes
 from totemd.host.shortage.preparation import prepare_for_shortage
 from totemd.host.shortage.sockets import accept, resolve_in_reserved_threads
 from totemd.host.shortage.threads import in_thread, retry_in_thread
@@ -89,6 +95,7 @@ COUNT_S: Final = 1.0
 _EVENTS: Final = {
     "started": "started service {}",
     "stopped": "stopped service {}",
+    "killed": "killed service {}",
     "stayed": "kept service {}",
     "failed": "saw service {} fail",
     "interrupted": "lost a run of service {}",
@@ -100,6 +107,7 @@ _EVENTS: Final = {
 _KINDS: Final = {
     "interrupted": "failed",
     "fenced": "stopped",
+    "killed": "stopped",
     "unfenced": "blocked",
     "damaged": "failed",
     "stayed": "started",
@@ -127,10 +135,11 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
     notify_service_manager("READY=1", "STATUS=waiting for totemd")
     is_virtual = await can_be_paused()
     me = Contender(os.urandom(8).hex(), await _wait_for_nodeid(deadman), HOST_ID.read_text().strip())
-    # History notes have their own nursery, so that the last ones are still sent.
-    async with trio.open_nursery() as notes, trio.open_nursery() as tasks:
+    notes = Notes()
+    async with trio.open_nursery() as tasks:
         await RunnerProcess(me, watchdog, deadman, tasks, notes, is_virtual=is_virtual).run()
         tasks.cancel_scope.cancel()
+    await notes.send()
 
 
 async def _wait_for_nodeid(deadman: Deadman) -> int:
@@ -163,18 +172,23 @@ class RunnerProcess:
         watchdog: Watchdog,
         deadman: Deadman,
         tasks: trio.Nursery,
-        notes: trio.Nursery,
+        notes: Notes,
         *,
         is_virtual: bool = False,
     ) -> None:
+        self._complaints: dict[str, float] = {}
         self._me = me
         self._watchdog = watchdog
         self._tasks = tasks
-        self._notes = Notes(notes)
+        self._notes = notes
+        self._warnings = StoredWarnings(self._log_rate_limited)
         self._deadman = deadman
         self._names = NodeNames()
         total_bytes, _ = usage.memory()
-        self._runner = Runner(me, self, _boot_id(), capacity_mib(total_bytes), is_virtual=is_virtual)
+        unstable_until = clock() + RECENT_S if recent_crashes(host_files.RUN) >= CRASHES_MAX else -inf
+        self._runner = Runner(
+            me, self, _boot_id(), capacity_mib(total_bytes), is_virtual=is_virtual, unstable_until=unstable_until
+        )
         self._inventory = Inventory(self._wake, self._log_rate_limited)
         self._network = Network(deadman.pulse.acting)
         self._journal = Journal()
@@ -211,6 +225,7 @@ class RunnerProcess:
             self._note_ending,
             Vetter(self._inventory, self._network, self._inquiries.cluster_version, tasks),
             is_virtual=is_virtual,
+            note_bug=self._note_bug,
         )
         self._files = Follower(
             DEFAULT_SOCKET,
@@ -238,13 +253,14 @@ class RunnerProcess:
         self._has_news = True
         self._status = ""
         self._count_at = 0.0
-        self._complaints: dict[str, float] = {}
 
     async def run(self) -> None:
         """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
         self._leftovers = await retry_in_thread(read_leftovers, essential=True)
         for part in (self._names, self._files, self._inventory, self._network, self._inquiries, self._jobs):
             self._tasks.start_soon(part.run)
+        self._tasks.start_soon(self._notes.run)
+        self._tasks.start_soon(self._warnings.run)
         for task in (self._poll, self._wait_for_signal, self._serve_restart_notices):
             self._tasks.start_soon(task)
         self._tasks.start_soon(self._deadman.run, self._deadman_changed)
@@ -261,7 +277,8 @@ class RunnerProcess:
                 await self._due.wait()
         # A poll that is answered now must not cause another step.
         self._due.set()
-        if all(one.stopped for one in self._runner.services.values() if one.ownership.watchdog_s):
+        is_own = self._runner.feeds_until is not None and not self._has_orphans
+        if is_own and all(one.stopped for one in self._runner.services.values() if one.ownership.watchdog_s):
             self._watchdog.disarm()
 
     def _step(self) -> None:
@@ -273,12 +290,22 @@ class RunnerProcess:
         began = clock()
         next_at = self._runner.step(began)
         self._surveyor.forget(self._runner.stepped)
+        # The core kills a little earlier, unless the deadline is a predecessor's or the service's step has failed.
+        awake = [self._workloads[name] for name in self._runner.awake]
+        for workload in awake:
+            if workload.deadline <= began:
+                workload.kill()
         if self._to_kill:
             self._deadman.kill(self._to_kill)
             self._to_kill = []
         # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
-        deadlines = [self._workloads[name].deadline for name in self._runner.awake]
+        if self._runner.feeds_until is not None:
+            self._watchdog.allow_feeding(self._runner.feeds_until)
+        elif self._snapshot is not None:
+            self._watchdog.prolong()
+        deadlines = [workload.deadline for workload in awake]
         self._deadman.set(*deadlines, watchdog_s=self._watchdog.timeout_s)
+        next_at = min([next_at, *deadlines])
         is_status_due = self._has_news and (len(self._workloads) <= NAMED_MAX or began >= self._count_at)
         if is_status_due or self._leaving or len(self._workloads) != len(self._runner.services):
             self._count_at = began + COUNT_S
@@ -291,6 +318,11 @@ class RunnerProcess:
     def _wake(self) -> None:
         self._due.set()
 
+    @property
+    def _has_orphans(self) -> bool:
+        """Whether an earlier runner has left a service that has a deadline, but no workload."""
+        return any(one.deadline and one.deadline.at < inf for one in self._leftovers.values())
+
     def _may_exit(self) -> bool:
         shutdown = self._runner.shutdown
         if self._leaving:
@@ -298,6 +330,7 @@ class RunnerProcess:
         if (
             self._workloads
             or self._prepared
+            or self._has_orphans
             or self._inquiries.busy
             or shutdown.is_ordered
             or not self._inventory.is_settled
@@ -377,6 +410,10 @@ class RunnerProcess:
     def _workload_changed(self, name: str) -> None:
         self._has_news = True
         self._runner.workload_changed(name)
+        self._wake()
+
+    def _note_bug(self, name: str, error: Exception) -> None:
+        self._runner.note_bug(name, error, clock())
         self._wake()
 
     def _deadman_changed(self) -> None:
@@ -469,20 +506,47 @@ class RunnerProcess:
                 parsed.append(ParsedFile(path, data))
                 await self._pacer.pause_if_busy()
         snapshot = Snapshot(files, self._snapshot, parsed)
-        for name in snapshot.definitions.keys() - self._runner.services.keys():
-            self._prepared[name] = self._new_workload(name, snapshot.definitions[name])
+        for name in snapshot.definitions.keys() - self._runner.services.keys() - self._prepared.keys():
+            with contained(partial(self.log_bug, name)):
+                self._prepared[name] = self._new_workload(name, snapshot.definitions[name])
             await self._pacer.pause_if_busy()
-        self._has_news |= self._snapshot is None
+        if self._snapshot is None:
+            await self._take_over()
         self._snapshot = snapshot
+
+    async def _take_over(self) -> None:
+        """Relieve the earlier switch. Until now, this process could neither renew a deadline nor verify a stop."""
+        deadlines = [workload.deadline for workload in self._prepared.values()]
+        await self._deadman.take_over(max((one for one in deadlines if one < inf), default=-inf))
+        self._watchdog.prolong()
+        for name, leftover in self._leftovers.items():
+            self._tasks.start_soon(self._clear_away, name, leftover)
+        self._has_news = True
+
+    async def _clear_away(self, name: str, leftover: Leftover) -> None:
+        """Wait until the deadline has ended a service that has no definition any more, and delete its record."""
+        while leftover.deadline is not None and leftover.deadline.at < inf:
+            await trio.sleep(RETRY_S)
+            if name not in self._leftovers:
+                return
+            with suppress(OSError):
+                is_over = clock() > leftover.deadline.at + RETRY_S and not leftover.footprint.remains()
+                if is_over and await self._deadman.release(name) and name in self._leftovers:
+                    del self._leftovers[name]
+                    self.note(name, "killed", why_killed(leftover.deadline.at))
+                    host_files.ServiceFiles(name).remove()
 
     def _new_workload(self, name: str, definition: Definition) -> SystemdWorkload:
         self._heap.grow()
-        return SystemdWorkload(name, definition, self._facilities, self._leftovers.pop(name, None))
+        workload = SystemdWorkload(name, definition, self._facilities, self._leftovers.get(name))
+        self._leftovers.pop(name, None)
+        return workload
 
-    async def _run_workload(self, workload: SystemdWorkload) -> None:
-        await workload.wait_for_scope()
-        self._heap.grow()
-        await workload.run()
+    async def _run_workload(self, name: str, workload: SystemdWorkload) -> None:
+        with contained(partial(self._note_bug, name)):
+            await workload.wait_for_scope()
+            self._heap.grow()
+            await workload.run()
 
     def _observe(self, files: Mapping[str, tuple[int, bytes]], read_at: float, now: float) -> None:
         assert self._snapshot is not None
@@ -495,9 +559,9 @@ class RunnerProcess:
                 )
         self._jobs.observe(self._snapshot)
         for name, workload in self._workloads.items():
-            workload.note_record(self._snapshot.owners.get(name))
+            with contained(partial(self._note_bug, name)):
+                workload.note_record(self._snapshot.owners.get(name))
         self._runner.observe(self._snapshot, read_at, now)
-        assert not self._prepared
         self._inventory.set_definitions(self._snapshot.definitions)
         self._inventory.set_unreadable({path.removeprefix(f"{DEFINITIONS}/") for path in self._snapshot.invalid})
         self._wake()
@@ -558,7 +622,7 @@ class RunnerProcess:
         workload.note_record(self._snapshot.owners.get(name) if self._snapshot else None)
         self._inventory.subscribe(name, workload)
         self._surveyor.introduce(workload)
-        self._tasks.start_soon(self._run_workload, workload)
+        self._tasks.start_soon(self._run_workload, name, workload)
         return workload
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
@@ -571,8 +635,12 @@ class RunnerProcess:
         self._files.write(path, data, if_version, finish)
 
     def feed_watchdog(self, timeout_s: int) -> str:
+        if self._has_orphans:
+            # They may rely on the device.
+            timeout_s = timeout_s or self._watchdog.timeout_s
         if timeout_s:
-            self._watchdog.cover([name for name, service in self._runner.services.items() if service.is_fenced])
+            fenced = [name for name, service in self._runner.services.items() if service.is_fenced]
+            self._watchdog.cover([*fenced, *self._leftovers])
         return self._watchdog.feed(timeout_s)
 
     def call_agent(self, nodeid: int, action: str, deadline: float, done: Answered) -> Callable[[], None]:
@@ -599,6 +667,15 @@ class RunnerProcess:
         message = _EVENTS[event].format(name) + (text and f": {text}")
         _log(message)
         self._notes.add(f"service_{_KINDS.get(event, event)}", message, name)
+
+    def stored_warnings(self, name: str) -> tuple[Condition, ...]:
+        return self._warnings.get(name)
+
+    def store_warnings(self, name: str, warnings: tuple[Condition, ...]) -> None:
+        self._warnings.set(name, warnings)
+
+    def log_bug(self, name: str, error: Exception) -> None:
+        self._log_rate_limited(f"internal error about service {name}: {''.join(traceback.format_exception(error))}")
 
     def _note_ending(self, name: str, text: str) -> None:
         self._notes.add("service_stopped", f"{text}, a payload of service {name}", name)

@@ -14,8 +14,10 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
+from totemd.ha.deadlines import Feeding
 from totemd.ha.host_files import RUN, update
 from totemd.host.architecture import IOCTL_READ
+from totemd.host.clock import clock
 from totemd.host.paths import find_paths, path_exists
 
 DEVICE: Final = Path("/dev/watchdog0")
@@ -29,6 +31,7 @@ _LOG_RECORDS_MAX: Final = 100_000
 _ARMED: Final = "watchdog-armed"
 _SCOPE: Final = "watchdog-scope"
 """A file with the device and the services that rely on it, for whoever ends them after the runner's death."""
+_FEEDING: Final = "watchdog-feeding"
 
 
 def left_armed(sysfs: Path = Path("/sys"), run: Path = RUN) -> tuple["Watchdog", list[str]] | None:
@@ -94,6 +97,8 @@ class Watchdog:
         self._timeout_s = 0
         self._scope = run / _SCOPE
         self._covered: list[str] | None = None
+        self._feeding_path = run / _FEEDING
+        self._feeding: Feeding | None = None
 
     @property
     def timeout_s(self) -> int:
@@ -109,6 +114,27 @@ class Watchdog:
             with suppress(OSError):
                 update(self._scope, json.dumps([str(self._configured), names]))
                 self._covered = names
+
+    def _open_feeding(self) -> Feeding:
+        self._feeding = self._feeding or Feeding(self._feeding_path)
+        return self._feeding
+
+    def allow_feeding(self, until: float) -> None:
+        """Record for how long `prolong` may feed the device if this process dies."""
+        if self._feeding:
+            self._feeding.until = until
+            self._feeding.timeout_s = float(self._timeout_s)
+
+    def prolong(self) -> None:
+        """Feed a device that a dead runner has left armed, for as long as that runner has allowed."""
+        # The device is busy until the previous process has exited.
+        with suppress(OSError):
+            if not (path_exists(self._armed) and clock() < self._open_feeding().until):
+                return
+            if self._descriptor is None:
+                self._descriptor = os.open(self._device, os.O_WRONLY)
+                self._timeout_s = int(self._open_feeding().timeout_s)
+            os.write(self._descriptor, b"\0")
 
     @property
     def _device(self) -> Path:
@@ -154,6 +180,8 @@ class Watchdog:
             if problem := self.problem():
                 return problem
         try:
+            if timeout_s:
+                self._open_feeding()
             if self._descriptor is None:
                 self._descriptor = os.open(self._device, os.O_WRONLY)
                 self._armed.touch()

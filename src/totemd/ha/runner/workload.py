@@ -1,6 +1,8 @@
 """Starts, monitors and stops the systemd units and floating IP addresses of one highly available service."""
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -15,13 +17,14 @@ from totemd.ha.core.ports import Purpose, RunningJob
 from totemd.ha.runner import escapes
 from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import OUTCOMES, PHASES, Parts, Phase
-from totemd.ha.runner.activation.presence import Leftover
+from totemd.ha.runner.activation.presence import Leftover, why_killed
 from totemd.ha.runner.activation.readdressing import Readdresser
 from totemd.ha.runner.activation.standing_by import Standby
 from totemd.ha.runner.activation.starting import Starter
 from totemd.ha.runner.activation.stopping import Stopper
 from totemd.ha.runner.activation.supervising import Overseer
 from totemd.ha.runner.activation.vetting import Vetting
+from totemd.ha.runner.boundary import contained, keep_running
 from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.monitor import CheckFollower
@@ -49,7 +52,8 @@ class SystemdWorkload:
         self._name = name
         self._host = host
         self.definition = definition
-        # What an earlier runner has started must be stopped first. The core then replaces this workload.
+        self._note_bug = partial(host.note_bug, name)
+        # This workload manages what an earlier runner has started. If that is outdated, the core replaces it later.
         leftover = leftover or Leftover(None, Footprint(name), None)
 
         self.state = State.UNKNOWN
@@ -61,6 +65,8 @@ class SystemdWorkload:
         self.closed = False
         self._is_migrating = False
         """Whether the latest stop has begun with a migration."""
+        self._start_failure = ""
+        """Names an exception that has ended the present start."""
         self._scoped = trio.Event()
         self._phase_scope = trio.CancelScope()
         """Cancelled to begin the phase of the present state anew."""
@@ -82,6 +88,10 @@ class SystemdWorkload:
         self._follower = CheckFollower(
             name, host.nodeid, definition, self._changed, self._overseer.publish_log, lambda: observer.stalls.held_up_at
         )
+        if parts.presence.is_intact and parts.addresses.remains():
+            # The addresses would expire before the core has decided. A failure here comes up again in the start.
+            with suppress(OSError):
+                self._starter.add_addresses()
 
     def wake(self) -> None:
         """Look at the host again."""
@@ -115,6 +125,10 @@ class SystemdWorkload:
     @property
     def exposure(self) -> Exposure:
         return replace(self.exposed.exposure, exceeded_startup_s=self._overseer.history.exceeded_s)
+
+    @property
+    def is_intact(self) -> bool:
+        return self._parts.presence.is_intact
 
     @property
     def abandoned(self) -> bool:
@@ -168,11 +182,12 @@ class SystemdWorkload:
 
     def start(self, token: int) -> None:
         assert self.state in (State.STOPPED, State.STRAY, State.HALTED)
+        self._starter.takes_over = self.state is State.STRAY and self.is_intact
         self._parts.environment.set_token(token)
         self._parts.units.payloads.note_started()
         self._overseer.note_start()
         self.guests.note_starting()
-        self.detail = ""
+        self.detail = self._start_failure = ""
         self._observer.seen = _STARTED
         self._interrupt(State.STARTING)
 
@@ -214,7 +229,7 @@ class SystemdWorkload:
     def kill(self) -> None:
         presence = self._parts.presence
         if not presence.is_killed:
-            presence.is_killed = True
+            presence.note_kill()
             self._host.kill(presence.footprint())
             self._phase_scope.cancel()
 
@@ -287,10 +302,11 @@ class SystemdWorkload:
         return self._vetting.withholds
 
     def rescoped(self, scope: Scope) -> None:
-        if self._vetting.note_scope():
-            # A look that began without the units says nothing about them.
-            self._phase_scope.cancel()
-        self._follow(scope)
+        with contained(self._note_bug):
+            if self._vetting.note_scope():
+                # A look that began without the units says nothing about them.
+                self._phase_scope.cancel()
+            self._follow(scope)
 
     def _follow(self, scope: Scope) -> None:
         parts = self._parts
@@ -308,7 +324,8 @@ class SystemdWorkload:
             parts.presence.record()
 
     def mount_changed(self) -> None:
-        self._parts.mount_need.update(is_active=self.is_active)
+        with contained(self._note_bug):
+            self._parts.mount_need.update(is_active=self.is_active)
         self.wake()
 
     # The state
@@ -335,8 +352,9 @@ class SystemdWorkload:
         self._changed()
 
     def _results_changed(self) -> None:
-        self._kill_if_stalled()
-        self._describe_units()
+        with contained(self._note_bug):
+            self._kill_if_stalled()
+            self._describe_units()
         # A look at a standby asks systemd, and only a payload can have come or gone without an event.
         if self.is_active or self._parts.units.payloads.units:
             self.wake()
@@ -414,7 +432,11 @@ class SystemdWorkload:
 
     def _note_stopped(self) -> None:
         units = self._parts.units
-        self.overdue_s = self._parts.presence.clear()
+        presence = self._parts.presence
+        self.overdue_s = presence.clear()
+        if presence.expired_at is not None:
+            self._host.note(self._name, "killed", why_killed(presence.expired_at))
+            presence.expired_at = None
         self._overseer.note_stopped()
         self.exposed.update(listeners=())
         if units.scope.has_former_members:
@@ -433,15 +455,21 @@ class SystemdWorkload:
         """Manage the service until `close` is called. Follows `wait_for_scope`."""
         try:
             async with trio.open_nursery() as tasks:
-                tasks.start_soon(self._follower.run)
-                tasks.start_soon(self._parts.jobs.run, lambda: (self.definition, self.state), self._parts.log)
-                tasks.start_soon(self._parts.units.supervised.tracker.kill_on_request)
+                run_jobs = partial(self._parts.jobs.run, lambda: (self.definition, self.state), self._parts.log)
+                for task in (self._follower.run, run_jobs, self._parts.units.supervised.tracker.kill_on_request):
+                    tasks.start_soon(keep_running, task, self._note_bug)
                 while not self.closed:
                     with trio.CancelScope() as self._phase_scope:
-                        await self._try_phase()
+                        await keep_running(self._try_phase, self._phase_failed)
                 tasks.cancel_scope.cancel()
         finally:
             await self._observer.drbd.close()
+
+    def _phase_failed(self, error: Exception) -> None:
+        self._note_bug(error)
+        # A start that fails in the same way each time must not keep the service from the other nodes.
+        if self.state is State.STARTING:
+            self._start_failure = f"totemd-services has met an internal error ({type(error).__name__})"
 
     async def _try_phase(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -459,7 +487,7 @@ class SystemdWorkload:
             case Phase.STANDING_BY:
                 await self._standby.run()
             case Phase.STARTING:
-                if failure := await self._starter.run():
+                if failure := self._start_failure or await self._starter.run():
                     await self.enter(State.FAILED, failure)
                     # A look at the units must not overrule this. The core answers with a stop.
                     await trio.sleep_forever()

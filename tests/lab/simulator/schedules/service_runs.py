@@ -8,8 +8,10 @@ from random import Random
 from typing import Final
 
 from simulator.schedules.schedule import Action, NetworkPath, Schedule
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.model.signals import SIGNAL_AFTER_S
 from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S
+from totemd.ha.core.node.runner import CRASHES_MAX
 from totemd.ha.core.placing.turns import PATIENCE_S, RETURN_S
 from totemd.ha.core.power.fencing import PAUSE_S
 from totemd.ids import NodeId
@@ -93,6 +95,34 @@ class ServiceRun:
             self._now += seconds + 6.0
         within_s = self._fail_without_store() if without_store else self._replace_owner(terms)
         return replace(self._schedule(self._now + within_s + 0.2), locks=1)
+
+    def runner_crashes(self) -> Schedule:
+        """Return a schedule in which two crashes of a runner stop nothing. More, or a cut, move the services."""
+        random = self._random
+        terms = random.choice((Terms(), Terms(2.0, 2.0, 3), Terms(12.0, 1.0, 2)))
+        for number in range(2):
+            self._add("service_add", 0, number, terms.grace_s, terms.stop_s, terms.watchdog_s, self._owner, 1)
+        self._now = BEGIN_S
+        deadline_s = terms.grace_s + terms.stop_s
+        for _ in range(CRASHES_MAX - 1):
+            self._add("service_steady", 0, deadline_s + 1.9)
+            self._fault("runner_kill", self._owner, random.uniform(0.1, deadline_s - HANDOVER_S))
+            self._now += deadline_s + 2.0
+        within_s = terms.takeover_s + 2 * DETECTION_S + self._base.has_witness
+        if random.random() < 0.3:
+            # The new runner finds its services intact, but cannot renew their deadline.
+            self._fault("runner_kill", self._owner, random.uniform(0.1, deadline_s))
+            self._fault("down", self._owner, within_s + 0.1)
+            self._add("service_leaves", self._owner, within_s)
+            return replace(self._schedule(self._now + within_s + 0.2), locks=1)
+        life_s = random.choice((0.3, 0.5, 1.0, 3.0))
+        stay_s = FAILBACK_S + 5.0
+        for count in range(int((within_s + deadline_s) / life_s)):
+            self._add("runner_kill", self._owner, 0.1, after_s=count * life_s)
+        self._now += within_s + deadline_s
+        self._add("service_leaves", self._owner, 0.1)
+        self._add("service_steady", 0, stay_s, after_s=0.1)
+        return replace(self._schedule(self._now + stay_s + 0.2), locks=1)
 
     def switchovers(self) -> Schedule:
         """Return a schedule in which a followed check passes on one node at a time, and the address must keep up."""
@@ -363,7 +393,7 @@ class ServiceRun:
 
     def _replace_owner(self, terms: Terms) -> float:
         random, owner = self._random, self._owner
-        # With a watchdog, a killed runner resets its host, which then takes the service back.
+        # With a watchdog, a runner that stays away resets its host, which then takes the service back.
         failures = ("off", "off", "down", "down", "crash", "off" if terms.watchdog_s else "runner_kill")
         how = random.choice((*failures, "runner_leave", "unit_fail", "move", "drain", "erase"))
         within_s = HANDOVER_S * (1 + (how == "unit_fail"))
@@ -465,6 +495,8 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
     drifts = [Action(0.0, "drift", start.node, (random.choice(("0.996", "1.004")),)) for start in starts]
     path, sections = NetworkPath(delay_s=0.001), (tuple(totem.items()), tuple(quorum.items()))
     run = ServiceRun(Schedule(seed, count, (1,) * count, path, *sections, (*drifts, *starts), 40.0))
+    if seed % 17 == 16 and "two_node" not in quorum and totem["silence"] != "0":
+        return run.runner_crashes()
     if seed % 11 == 10:
         return run.poweroffs()
     if seed % 15 == 12:

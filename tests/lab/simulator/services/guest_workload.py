@@ -4,7 +4,7 @@ from collections.abc import Callable, Generator
 from math import inf
 from typing import Final, TypeAlias, TypeVar
 
-from simulator.services.guests import Guests, Note, Qemu
+from simulator.services.guests import Guests, GuestUnit, Note, Qemu
 from simulator.services.systemd import CHECK_S, JOB_S, SimulatedWorkload, Systemd
 from totemd.ha.core.guests import handover
 from totemd.ha.core.guests.handover import Commitment, Mention, Start, Whereabouts
@@ -48,26 +48,25 @@ class GuestWorkload(SimulatedWorkload):
         self._machine = guests.machine(name)
         self._sim = systemd.sim
         self._nodeid = systemd.host.nodeid
-        self._qemu: Qemu | None = None
-        self._run = 0
-        self._commitment = Commitment.NONE
-        self._command: Steps[None] | None = None
-        self._is_migrating = False
+        self._unit = guests.units.setdefault((self._nodeid, name), GuestUnit())
         self._watch()
 
     def _spawn(self, command: Steps[None]) -> None:
         """Run a command in place of the present one."""
-        self._command = command
+        self._unit.command = command
+        runner_ends = self._systemd.runner_ends
 
         def step() -> None:
-            if self._command is not command:
+            if self._unit.command is not command:
                 return
-            is_killed = self._units.killed or not self._units.token
+            # The command that migrates is the runner's child. The others belong to the guest's unit.
+            is_orphan = self._unit.is_migrating and runner_ends != self._systemd.runner_ends
+            is_killed = self._units.killed or not self._units.token or is_orphan
             wait_s = None if is_killed else next(command, None)
             self._later(0.0, self._look_for_receiver)
             if wait_s is None:
-                self._command = None
-                self._is_migrating = False
+                self._unit.command = None
+                self._unit.is_migrating = False
             else:
                 self._systemd.after(wait_s, step)
 
@@ -90,9 +89,9 @@ class GuestWorkload(SimulatedWorkload):
 
     def _watch(self) -> None:
         self._look_for_receiver()
-        if self.state is State.RUNNING and self._qemu:
-            self._recover(self._qemu)
-            if not self._qemu.is_alive:
+        if self.state is State.RUNNING and self._unit.qemu:
+            self._recover(self._unit.qemu)
+            if not self._unit.qemu.is_alive:
                 self.detail = "QEMU has ended"
                 self.state = State.FAILED
         self._later(CHECK_S, self._watch)
@@ -169,11 +168,11 @@ class GuestWorkload(SimulatedWorkload):
     # The source
 
     def migrate(self, target: NodeId, *, must_leave: bool = False) -> None:
-        assert self._qemu is not None
+        assert self._unit.qemu is not None
         self.transfer = Transfer(has_receiver=self.transfer.has_receiver)
         self._begin_stop(Purpose.MOVE)
-        self._is_migrating = True
-        self._spawn(self._migrate(self._qemu, target))
+        self._unit.is_migrating = True
+        self._spawn(self._migrate(self._unit.qemu, target))
 
     def _migrate(self, qemu: Qemu, target: NodeId) -> Steps[None]:
         def report(phase: Phase) -> None:
@@ -187,27 +186,27 @@ class GuestWorkload(SimulatedWorkload):
         try:
             if not self._recover(qemu):
                 raise _Failure("the last migration cannot be taken back yet")
-            self._commitment = Commitment.COPYING
+            self._unit.commitment = Commitment.COPYING
             receiver = yield from self._copy(qemu, target, self._units.token, report)
-            self._commitment = Commitment.NAMING
+            self._unit.commitment = Commitment.NAMING
             yield from self._name_receiver(qemu, receiver)
         except _Failure as failure:
             yield from self._settle(qemu, str(failure))
             return
-        self._commitment = Commitment.ENDING
+        self._unit.commitment = Commitment.ENDING
         yield JOB_S
         self._machine.end(qemu)
         report(Phase.RELEASING)
         yield from self._settle(qemu, "")
 
     def interrupt_migration(self) -> None:
-        if self._is_migrating and self._qemu:
-            self._spawn(self._settle(self._qemu, "the copy was interrupted"))
+        if self._unit.is_migrating and self._unit.qemu:
+            self._spawn(self._settle(self._unit.qemu, "the copy was interrupted"))
 
     def _settle(self, qemu: Qemu, cause: str) -> Steps[None]:
         yield JOB_S
         self._recover(qemu)
-        if self._commitment is Commitment.ENDING:
+        if self._unit.commitment is Commitment.ENDING:
             self._systemd.kill(self._name)
         else:
             self.detail = cause
@@ -216,17 +215,17 @@ class GuestWorkload(SimulatedWorkload):
     def _recover(self, qemu: Qemu) -> bool:
         """Take back a migration whose command has ended. Return whether the guest runs."""
         machine = self._machine
-        if self._commitment is Commitment.ENDING:
+        if self._unit.commitment is Commitment.ENDING:
             machine.end(qemu)
         if not self._responds(qemu):
             return False
-        is_revoked = self._guests.has_store(self._nodeid) and machine.run == self._run
+        is_revoked = self._guests.has_store(self._nodeid) and machine.run == self._unit.run
         if is_revoked:
-            machine.note = Note(self._run)
-        if not handover.source_may_continue(self._commitment, is_revoked=is_revoked):
+            machine.note = Note(self._unit.run)
+        if not handover.source_may_continue(self._unit.commitment, is_revoked=is_revoked):
             return False
-        if self._commitment is not Commitment.NONE:
-            self._commitment = Commitment.NONE
+        if self._unit.commitment is not Commitment.NONE:
+            self._unit.commitment = Commitment.NONE
             machine.execute(qemu)
         return True
 
@@ -234,14 +233,15 @@ class GuestWorkload(SimulatedWorkload):
 
     def _begin_stop(self, purpose: Purpose) -> None:
         self.purpose = purpose
+        self._units.may_start = False
         self.state = State.STOPPING
         self._blocked_at = inf
         self.stop_ends_by = self._systemd.now + LEAVE_S
         self._later(JOB_S, self._examine)
 
     def stop(self, purpose: Purpose) -> None:
-        unfinished = None if self._is_migrating else self._command
-        self._is_migrating = False
+        unfinished = None if self._unit.is_migrating else self._unit.command
+        self._unit.is_migrating = False
         self._begin_stop(purpose)
         self._spawn(self._stop(unfinished))
 
@@ -249,10 +249,10 @@ class GuestWorkload(SimulatedWorkload):
         machine = self._machine
         yield from unfinished or ()
         yield self._systemd.stop_s
-        qemu = self._qemu
+        qemu = self._unit.qemu
         if qemu and self._recover(qemu):
             if self.purpose in (Purpose.MOVE, Purpose.SHUTDOWN):
-                machine.note = Note(self._run, saved=qemu.memory)
+                machine.note = Note(self._unit.run, saved=qemu.memory)
                 machine.end(qemu)
                 self._guests.counts["saves"] += 1
             elif self.purpose is not Purpose.DEADLINE:
@@ -263,14 +263,20 @@ class GuestWorkload(SimulatedWorkload):
 
     def start(self, token: int) -> None:
         # A unit learns the token only at its start.
-        runs_on = token == self._units.token and self._qemu is not None and self._qemu.is_alive
-        if not runs_on:
+        runs_on = token == self._units.token and self._unit.qemu is not None and self._unit.qemu.is_alive
+        self._unit.is_migrating = False
+        # A start that an earlier runner has begun goes on.
+        unfinished = self._unit.command if self.is_intact else None
+        if not (runs_on or unfinished):
             self._systemd.set_token(self._name, 0)
         super().start(token)
         self.transfer = replace(self.transfer, pause_s=0.0)
-        self._spawn(self._start(token, runs_on=runs_on))
+        self._spawn(self._start(token, unfinished, runs_on=runs_on))
 
-    def _start(self, token: int, *, runs_on: bool) -> Steps[None]:
+    def _start(self, token: int, unfinished: Steps[None] | None, *, runs_on: bool) -> Steps[None]:
+        if unfinished:
+            yield from unfinished
+            runs_on = self._unit.qemu is not None and self._unit.qemu.is_alive
         result = State.RUNNING
         try:
             if self._systemd.is_stopping and not self.transfer.has_receiver:
@@ -286,8 +292,8 @@ class GuestWorkload(SimulatedWorkload):
     def _resume(self, token: int) -> Steps[None]:
         machine = self._machine
         guests = self._guests
-        self._qemu = None
-        self._commitment = Commitment.NONE
+        self._unit.qemu = None
+        self._unit.commitment = Commitment.NONE
 
         def may_begin() -> bool:
             return guests.has_store(self._nodeid) and guests.is_owner(self._name, token)
@@ -314,8 +320,8 @@ class GuestWorkload(SimulatedWorkload):
             machine.boot(qemu)
             guests.counts["boots"] += 1
         machine.run += 1
-        self._run = machine.run
-        self._qemu = qemu
+        self._unit.run = machine.run
+        self._unit.qemu = qemu
         qemu.has_disk = True
         machine.execute(qemu)
 

@@ -4,7 +4,7 @@ The guest's run and note are one register, which a node can use while its store 
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from random import Random
 from typing import Final
 
@@ -12,7 +12,7 @@ from simulator.services.files import is_writable, read
 from simulator.simulation import Daemon, Simulation
 from simulator.stores import FileChecker
 from simulator.trace import NETWORK
-from totemd.ha.core.guests.handover import Mention
+from totemd.ha.core.guests.handover import Commitment, Mention
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ids import NodeId
@@ -52,6 +52,17 @@ class Note:
         return Mention.INVITED if receiver is self.invited else Mention.NONE
 
 
+class GuestUnit:
+    """What one host's unit of a guest has and does, whichever runner is there."""
+
+    def __init__(self) -> None:
+        self.qemu: Qemu | None = None
+        self.run = 0
+        self.commitment = Commitment.NONE
+        self.command: Generator[float, None, None] | None = None
+        self.is_migrating = False
+
+
 class Guests:
     """All guests of a simulation, and what their hosts can reach."""
 
@@ -63,6 +74,7 @@ class Guests:
         self.answers = answers
         """Says whether a node's runner works."""
         self.machines: dict[str, Machine] = {}
+        self.units: dict[tuple[NodeId, str], GuestUnit] = {}
         self.counts = Counter[str]()
         self.failing_until = defaultdict[NodeId, float](float)
         """Until when an injected fault of a node excuses the loss of a QEMU there."""

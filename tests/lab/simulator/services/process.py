@@ -21,11 +21,13 @@ from totemd.documents import decode
 from totemd.errors import ServiceError
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import Put
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.core.model.snapshot import Snapshot
-from totemd.ha.core.node.runner import Runner
+from totemd.ha.core.node.runner import CRASHES_MAX, Runner
 from totemd.ha.core.ports import Answered, Power, Purpose
+from totemd.host.shortage.crashes import RECENT_S
 from totemd.ids import NodeId
 from totemd.naming import node_name
 from totemd.ownership.marks import NO_MARK, ORDER_ENTRY
@@ -70,7 +72,9 @@ class SimulatedRunner:
         self._make_workload = make_workload
         self._random = Random(f"{self._sim.schedule.seed} runner {number}")
         self._me = Contender(f"r{number}", systemd.host.nodeid, f"m{systemd.host.nodeid}")
-        self._core = Runner(self._me, self, f"b{systemd.boots}")
+        is_unstable = sum(at > systemd.now - RECENT_S for at in systemd.crashes) >= CRASHES_MAX
+        unstable_until = systemd.now + RECENT_S if is_unstable else -inf
+        self._core = Runner(self._me, self, f"b{systemd.boots}", unstable_until=unstable_until)
         self.workloads: dict[str, SimulatedWorkload] = {}
         self.alive = True
         self.hangs_until = self.restart_at = 0.0
@@ -115,8 +119,11 @@ class SimulatedRunner:
     def _step(self) -> None:
         now = self._systemd.now
         due = self._core.step(now)
+        if self._core.feeds_until is not None:
+            self._systemd.feeds_until = self._core.feeds_until
         if self._core.shutdown.may_exit:
             self.kill(self.restart_at - self._sim.now)
+            self._systemd.crashes = []
             self._exited()
         elif not now < self._step_at <= due:
             self._step_at = due
@@ -126,6 +133,7 @@ class SimulatedRunner:
         """Kill this simulated process. A replacement starts after `restart_s` seconds."""
         if self.alive:
             self.alive, self.restart_at = False, self._sim.now + restart_s
+            self._systemd.crashes.append(self._systemd.now)
             self._systemd.runner_ended(had_watchdog=self._has_watchdog)
             self._disconnect()
 
@@ -277,3 +285,12 @@ class SimulatedRunner:
             self._checker.forced(self._me.nodeid, name)
         if self._sim.trace is not None:
             self._sim.trace.line(self._sim.now, self._me.nodeid, f"service {name} {event}: {text}")
+
+    def stored_warnings(self, name: str) -> tuple[Condition, ...]:
+        return self._systemd.warnings.get(name, ())
+
+    def store_warnings(self, name: str, warnings: tuple[Condition, ...]) -> None:
+        self._systemd.warnings[name] = warnings
+
+    def log_bug(self, name: str, error: Exception) -> None:
+        raise error

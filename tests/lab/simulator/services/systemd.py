@@ -6,6 +6,7 @@ from typing import Final
 
 from simulator.host import CLOCK_GRAIN_S, Host
 from simulator.simulation import Simulation
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.observation import (
     CLEAR,
@@ -39,6 +40,8 @@ class Units:
         self.token = 0
         """The fencing token of the running processes; 0 if none is running."""
         self.killed = False
+        self.may_start = False
+        """Whether the guards are open: a runner has started the service, and no stop or kill has begun."""
         self.deadline = inf
         """The time at which the dead man's switch kills this service; inf if never."""
 
@@ -79,6 +82,13 @@ class Systemd:
         self._remembered: list[str] = []
         self._watchdog_s = 0
         self._reset_at = inf
+        self.feeds_until = -inf
+        """Until when the watchdog may be fed without the runner."""
+        self.crashes: list[float] = []
+        """When runners have crashed since the boot, or since one has exited cleanly."""
+        self.warnings: dict[str, tuple[Condition, ...]] = {}
+        """What the runners have stored on the host's disk."""
+        self.runner_ends = 0
         self.boots = 0
 
     @property
@@ -104,6 +114,7 @@ class Systemd:
         units = self.units.setdefault(name, Units())
         if units.token != token:
             units.token, units.killed = token, False
+            units.may_start = False
             self._changed(name, token)
 
     def kill(self, name: str) -> None:
@@ -116,6 +127,7 @@ class Systemd:
             elif units.killed:
                 self.set_token(name, 0)
 
+        units.may_start = False
         if units.token and not units.killed:
             units.killed = True
             self.after(JOB_S, reap)
@@ -130,24 +142,28 @@ class Systemd:
             self.after(timeout_s, lambda: self._reset() if self.now >= self._reset_at else None)
 
     def runner_ended(self, *, had_watchdog: bool) -> None:
-        """Simulate how the host reacts when totemd-services, the supervisor of highly available services, exits.
+        """Simulate the dead man's switch after its runner's end. Each service keeps its deadline.
 
-        Services that must not run unsupervised are killed at once.
-
-        `had_watchdog` means that the supervisor had the watchdog device open. The watchdog's countdown then restarts,
+        `had_watchdog` means that the runner had the watchdog device open. The watchdog's countdown then restarts,
         as it does on Linux when the device is closed.
         """
-        # The supervisor sets a deadline on each service that must not run unsupervised.
-        for name, units in self.units.items():
-            if units.deadline != inf and units.token != UNMANAGED and not self.escapes:
-                self.kill(name)
+        self.runner_ends += 1
         if had_watchdog:
             self.feed_watchdog(self._watchdog_s)
+            self._prolong_watchdog()
+
+    def _prolong_watchdog(self) -> None:
+        """Feed the watchdog for as long as the last runner has allowed."""
+        if self._watchdog_s and self.now < self.feeds_until:
+            until = self.feeds_until
+            self.feed_watchdog(self._watchdog_s)
+            self.after(CHECK_S, lambda: self._prolong_watchdog() if self.feeds_until == until else None)
 
     def power_off(self) -> None:
         """Simulate a power failure, which ends all of the host's services and timers."""
         self.boots += 1
         self.is_stopping = False
+        self.crashes = []
         self.feed_watchdog(0)
         self._remembered = [name for name, units in self.units.items() if units.token and self.revives]
         for name in self.units:
@@ -201,7 +217,13 @@ class SimulatedWorkload:
         self._starts = 0
         self._follows = self._is_checking = self._halts = False
         later(JOB_S, self._examine)
+        if self.is_intact and self._units.deadline < inf:
+            later(self._units.deadline - systemd.now + JOB_S, lambda: None)
         self.configure(definition)
+
+    @property
+    def is_intact(self) -> bool:
+        return self._units.may_start and self._systemd.now < self._units.deadline
 
     @property
     def units(self) -> tuple[ManagedUnit, ...]:
@@ -255,7 +277,8 @@ class SimulatedWorkload:
         if state is State.UNKNOWN:
             self._examine_standby()
         elif state is State.STARTING:
-            self.state = State.FAILED if systemd.sim.now < systemd.fails_until else State.RUNNING
+            is_killed = self._units.killed or not self._units.token
+            self.state = State.FAILED if is_killed or systemd.sim.now < systemd.fails_until else State.RUNNING
         elif state in (State.STOPPING, State.BLOCKED):
             if not (self._units.token or self._is_blind):
                 self._of_standby = CLEAR
@@ -295,10 +318,12 @@ class SimulatedWorkload:
         self.state, self.abandoned = State.STARTING, False
         self._starts += 1
         self._systemd.set_token(self._name, token)
+        self._units.may_start = not self._units.killed
         self._later(JOB_S, self._examine)
 
     def stop(self, purpose: Purpose) -> None:
         self.purpose = purpose
+        self._units.may_start = False
         # Every other restart leaves something active, as that of a service with a mount does.
         self._halts = purpose is Purpose.RESTART and self._starts % 2 == 1
         systemd, before = self._systemd, (self._starts, self._units.token)
@@ -319,6 +344,7 @@ class SimulatedWorkload:
     def migrate(self, target: NodeId, *, must_leave: bool = False) -> None:
         """Refuse, as a guest without a StateDirectory does."""
         self.transfer = Transfer(is_impossible=True)
+        self._units.may_start = False
         self.state = State.STOPPING
         self.stop_ends_by = self._systemd.now + STOP_MARGIN_S
         self._halts = True

@@ -7,6 +7,8 @@ from random import Random
 from totemd_lab.booted import NAMES
 from totemd_lab.failover.debian import BOOT_MOUNT, FOREIGN, IPV4, IPV6
 
+_HASTY = "--grace 2 --stop-timeout 1"
+
 
 @dataclass
 class Service:
@@ -41,6 +43,11 @@ class Service:
     def parts(self) -> set[str]:
         """What only one host may have."""
         return {*self.steady_parts, *self.jobs}
+
+    @property
+    def is_hasty(self) -> bool:
+        """Whether its deadline is too short for a restart of the runner on a busy machine."""
+        return _HASTY in self.options
 
     @property
     def add_command(self) -> str:
@@ -194,7 +201,7 @@ def draw_service(random: Random, number: int, shapes: list[str]) -> Service:
     for pattern, chance in ((f"{IPV4}/24", 0.8), (f"{IPV6}/64", 0.4), (f"{FOREIGN}/24", 0.4)):
         if random.random() < chance:
             service.addresses.append(pattern.format(50 + number))
-    service.options = random.choice(("", "--grace 2 --stop-timeout 1"))
+    service.options = random.choice(("", _HASTY))
     if FOREIGN.format(50 + number) in service.ips:
         service.options += " --interface eth0"
     service.running_on = random.choice(((), (), (random.choice(NAMES),), NAMES))

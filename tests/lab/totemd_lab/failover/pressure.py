@@ -109,7 +109,7 @@ def apply(judge: Judge, event: str, service: Service, random: Random, figures: F
         judge.watch(random.uniform(0, 5))
         if fault.freezes_init:
             stack.enter_context(faults.init_frozen(owner))
-        if fault_name == "kill-runner" and host is not owner:
+        if fault_name == "kill-runner" and host is not owner and not service.is_hasty:
             # A host that is short may be unable to start a runner in time.
             crashes.forget(owner)
             stack.enter_context(crashes.same_processes(owner, service.workers))

@@ -123,8 +123,11 @@ class Step:
 
     def kill_runner(self) -> None:
         first = len(self.judge.holders.samples()) - 1
-        crashes.crash_once(self.cluster.node(self.node), self.service.workers, self.random, self.judge.watch)
-        if interrupted := self.judge.interrupted(first):
+        patient = [service for service in self.judge.services if not service.is_hasty]
+        # Each look at a unit takes time, and a crowd has many.
+        workers = [unit for service in patient[:4] for unit in service.workers]
+        crashes.crash_once(self.cluster.node(self.node), workers, self.random, self.judge.watch)
+        if interrupted := {service.name for service in patient}.intersection(self.judge.interrupted(first)):
             raise Violation("disturbed", f"a crash of the runner on {self.node} has interrupted {interrupted}")
 
     def crash_loop(self) -> None:

@@ -53,7 +53,7 @@ def _stop_stray(context: Context) -> None:
     reason = context.workload.detail
     if not context.workload.observation.is_only_suspected:
         reason = f"the service was started outside the cluster's control ({reason})"
-        context.incidents.warn(Condition(STRAY_COPY, context.name, f"a copy had to be stopped, because {reason}"))
+        context.data_warnings.add(Condition(STRAY_COPY, context.name, f"a copy had to be stopped, because {reason}"))
     kill_at = context.timer.now + context.definition.terms.stop_s
     context.begin_stop(Stop(Purpose.DEADLINE, reason, kill_at=kill_at))
 

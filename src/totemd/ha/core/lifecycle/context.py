@@ -11,6 +11,7 @@ from totemd.ha.core.lifecycle.job_wait import RunWait
 from totemd.ha.core.lifecycle.legacy import Legacy
 from totemd.ha.core.lifecycle.requests import Requests
 from totemd.ha.core.lifecycle.succession import Succession
+from totemd.ha.core.local.data_warnings import DataWarnings
 from totemd.ha.core.local.following import FollowedCheck
 from totemd.ha.core.local.incidents import Incidents
 from totemd.ha.core.local.local_copy import LocalCopy
@@ -82,6 +83,7 @@ class Context:
         self.succession = Succession(process.me, self.timer)
         """Whether no other service still has its units or addresses. Each revision gets a new one."""
         self.incidents = Incidents(self.timer)
+        self.data_warnings = DataWarnings(process.host, name)
         self.followed = FollowedCheck(self.timer)
         self.failback = Failback(self.nodeid, self.timer)
         self.job_wait = RunWait(self.timer)
@@ -166,9 +168,12 @@ class Context:
             return None
         return stored
 
-    def was_left_running(self, now: float) -> bool:
+    def was_frozen(self, now: float) -> bool:
         """Return whether the owner record names this host, and was written during maintenance."""
         return self.ownership.may_inherit(now) and self.own_record.terms.mode == FROZEN
+
+    def is_on_unstable_node(self) -> bool:
+        return not self.timer.reached(self.process.unstable_until)
 
     # The other nodes
 

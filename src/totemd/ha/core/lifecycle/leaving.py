@@ -34,7 +34,7 @@ def release(context: Context, stop: Stop) -> None:
     assert stored is not None
     if not report.may_give_up(context):
         return
-    is_own = stored.owner == context.process.me
+    is_own = stored.owner == context.process.me or context.ownership.may_inherit(context.timer.now)
     last_blame = blame.as_owner(context) if is_own else after_loss(blame.standing(context))
     migration = context.arrival.at_release(context.departure.migration)
     last = replace(context.failback.counted(stored), blame=last_blame, migration=migration)
@@ -134,9 +134,23 @@ class Leaving:
             return replace(self._because(Purpose.MOVE, obstacle), is_planned=obstacle == ban)
         if self._resignation or is_pinned:
             return self._resignation
+        if flight := self.flight(situation):
+            return flight
         if self._retreat.due:
             return self._because(Purpose.MOVE, self._retreat.due.evidence)
         return context.failback.due
+
+    def flight(self, situation: Situation) -> Stop | None:
+        """Return a stop if the service is to leave because the runners of this node keep crashing (OWN-52)."""
+        context = self._context
+        if not (context.legacy.is_inherited and context.is_on_unstable_node()):
+            return None
+        eligibility = context.placement.eligibility
+        # A bug that hits all nodes alike must stop nothing.
+        has_better_node = set(eligibility.candidates) - eligibility.last_resorts - {context.nodeid}
+        if not has_better_node or context.is_pinned or context.in_maintenance(situation):
+            return None
+        return self._because(Purpose.MOVE, reasons.KEEPS_CRASHING)
 
     def wait_for_jobs(self, situation: Situation) -> None:
         context = self._context

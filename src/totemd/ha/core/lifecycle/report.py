@@ -8,6 +8,7 @@ from totemd.ha.core.model.entries import with_findings
 from totemd.ha.core.model.observation import Ability, Observation, combine, unlikely
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.warning_kinds import FOLLOWED_CHECK, KEPT_UNIT, LEAVING, UNOBSERVED
+from totemd.ha.core.placing.reasons import KEEPS_CRASHING
 from totemd.ha.core.placing.risks import Proof
 from totemd.ownership.states import State
 
@@ -107,6 +108,9 @@ def _conditions(context: Context, situation: Situation, seen: Observation) -> li
         conditions.append(doubt)
     conditions += seen.conditions
     conditions += context.incidents.warnings
+    conditions += context.data_warnings.conditions
+    if context.is_on_unstable_node():
+        conditions.append(Condition("crashing", "", KEEPS_CRASHING, Effect.LAST_RESORT, is_certain=False))
     if (bar := seen.bar) and bar not in conditions:
         conditions.append(bar)
     # A followed check fails on most standbys, and must not hide a real obstacle.

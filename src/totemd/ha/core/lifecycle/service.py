@@ -8,18 +8,20 @@ from totemd.ha.core.lifecycle import blame, promises, publishing, report, waits
 from totemd.ha.core.lifecycle.contention import UNASSIGNED, Candidacy, stand_by
 from totemd.ha.core.lifecycle.context import Context, Role
 from totemd.ha.core.lifecycle.examination import Examination
-from totemd.ha.core.lifecycle.inheritance import adoption_wait, inherit
-from totemd.ha.core.lifecycle.late_stop import LateStop
+from totemd.ha.core.lifecycle.inheritance import adoption_wait, hold_unseen, inherit
+from totemd.ha.core.lifecycle.late_stop import warn_of_overlap
 from totemd.ha.core.lifecycle.leaving import Leaving
 from totemd.ha.core.lifecycle.operation import Operation
 from totemd.ha.core.lifecycle.succession import Succession
 from totemd.ha.core.lifecycle.waits import Wait
 from totemd.ha.core.local.situation import Process, Situation
 from totemd.ha.core.local.stalls import Partner
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, same_resources
 from totemd.ha.core.model.paths import OWNERS
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.signals import Signal
+from totemd.ha.core.model.warning_kinds import STRAY_COPY
 from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.ports import Purpose, Stop, Workload
 from totemd.ownership.rules import (
@@ -34,6 +36,8 @@ KILL_LEAD_S: Final = 0.1
 
 At the deadline itself, the host kills it without the runner's help.
 """
+
+RETRY_AFTER_BUG_S: Final = 1.0
 
 _UNSEEN: Final = (State.STOPPED, State.UNKNOWN)
 _NO_QUORUM: Final = Stop(
@@ -55,7 +59,6 @@ class Service:
         self._leaving = Leaving(self._context)
         self._operation = Operation(self._context, self._leaving)
         self._candidacy = Candidacy(self._context)
-        self._late_stop = LateStop(self._context)
         self._stop_wait = waits.StopWait(self._context)
         self.name = name
         self.ownership = self._context.ownership
@@ -65,6 +68,8 @@ class Service:
         """When the next step is needed."""
         self.wait: Wait | None = None
         """What the service waits for here, as of the last step."""
+        self.has_bug = False
+        """Whether the last step has ended with an exception."""
         self.place(placement)
 
     def _write(self, new: OwnerRecord, done: Done) -> None:
@@ -79,7 +84,11 @@ class Service:
         self._context.host.write(f"{OWNERS}/{self.name}", encode(new), new.previous, finished)
 
     def _pass_deadline(self) -> None:
-        self.workload.expire_at(self.ownership.stopped_by if self.ownership.has_deadline else None)
+        if self.ownership.has_deadline:
+            self.workload.expire_at(self.ownership.stopped_by)
+        elif self.ownership.token or self.stopped:
+            # OWN-52: otherwise an earlier runner's deadline still binds what is active.
+            self.workload.expire_at(None)
 
     # Input
 
@@ -99,6 +108,7 @@ class Service:
         if definition.request != old.request:
             context.requests.note_arrival(now)
             context.incidents.reset()
+            context.data_warnings.dismiss([f"{STRAY_COPY}:{self.name}"])
         has_new_parts = not same_resources(old.resources, definition.resources)
         if has_new_parts:
             context.examination = Examination(context.nodeid, context.timer)
@@ -122,13 +132,34 @@ class Service:
         was_overdue = now >= ownership.stop_at
         has_news = ownership.polled(lease, sent_at, now)
         has_news |= self._context.succession.polled(lease, sent_at, now)
-        self._late_stop.note_reply()
-        can_report_late_stop = lease.quorate and self._late_stop.is_unreported
-        if has_news or was_overdue or can_report_late_stop:
+        if has_news or was_overdue:
             self.wake()
         elif ownership.has_deadline:
             self._pass_deadline()
             self.due_at = min(self._context.timer.next_at, ownership.stop_at)
+
+    def note_bug(self, warning: Condition, now: float) -> None:
+        """Show an unexpected exception about the service."""
+        context = self._context
+        context.timer.begin(now)
+        context.incidents.warn(warning)
+        self.wake()
+
+    def put_off_step(self, now: float) -> None:
+        """Try a step that has raised again after a pause. The deadline does not depend on steps (OWN-53)."""
+        context = self._context
+        self.has_bug = True
+        # A service that this node cannot start may work on another.
+        if context.is_owner and self.stopped and not context.incidents.problem:
+            context.incidents.fail("totemd-services has met an internal error")
+        context.timer.begin(now)
+        context.timer.reached(now + RETRY_AFTER_BUG_S)
+        self.due_at = context.timer.next_at
+
+    def close(self) -> None:
+        """Forget a service that has been removed."""
+        self.workload.close()
+        self._context.data_warnings.clear()
 
     # Queries
 
@@ -165,7 +196,7 @@ class Service:
     def is_engaged(self) -> bool:
         """Whether this node has claimed the service or has seen a part of it, so that a step must not be put off."""
         ownership = self.ownership
-        has_duty = ownership.claims or ownership.has_deadline or self._late_stop.is_unreported or self.signal
+        has_duty = ownership.claims or ownership.has_deadline or self.signal
         return bool(has_duty) or self.workload.state not in _UNSEEN or self.state not in _UNSEEN
 
     def is_bystander(self, lease: LeaseState) -> bool:
@@ -179,19 +210,21 @@ class Service:
         is_present = lease.present is None or held.owner.instance in lease.present
         return is_present and held.owner.nodeid != self._context.nodeid and not is_blocked
 
-    def may_adopt(self, now: float) -> bool:
-        """Return whether what is active here was under no deadline, so that it need not be stopped first."""
-        holds_reservation = self._context.legacy.is_reserved and self.ownership.may_inherit(now)
-        return holds_reservation or self._context.was_left_running(now)
+    def may_be_stray(self, now: float) -> bool:
+        """Return whether a part may be active here although the owner record does not name this host."""
+        return not (self.stopped or self.ownership.may_inherit(now))
 
     def is_managed(self, situation: Situation, now: float) -> bool:
         """Return whether this host owns the service, and has not frozen it."""
         context = self._context
-        is_frozen = context.in_maintenance(situation) and context.was_left_running(now)
+        is_frozen = context.in_maintenance(situation) and context.was_frozen(now)
         return self.ownership.may_inherit(now) and (self.ownership.has_deadline or not is_frozen)
 
     def has_yet_to_stop(self, situation: Situation) -> bool:
         """Return whether a runner that is leaving still has work here. A blocked or frozen service gives it none."""
+        # The next runner may get further. Without one, the deadline ends the service.
+        if self.has_bug:
+            return False
         if self.state is State.STOPPING or self._context.arrival.holds_memory:
             return True
         is_active = self.state in SUPERVISED or self.state is State.HALTED
@@ -229,8 +262,7 @@ class Service:
         self._observe_copy()
         context.departure.review(situation, context.placement)
         context.followed.update(context.workload.check_result)
-        if situation.lease.quorate:
-            self._late_stop.report()
+        context.data_warnings.dismiss(context.definition.acknowledged)
         context.succession.step(context.placement.predecessors)
         self._candidacy.review(situation)
         self._leaving.review(situation)
@@ -249,12 +281,13 @@ class Service:
         context.copy.observe(is_owner=context.is_owner)
         if context.role(context.timer.now) is Role.CONTENDER:
             context.copy.end_stay()
+            context.legacy.end_stay()
             context.departure.end_stay()
             context.arrival.end_stay()
         if context.copy.has_refused_move:
             self._leaving.note_refusal()
         elif context.state in INACTIVE and not was_inactive:
-            self._late_stop.note_stop()
+            warn_of_overlap(context)
             context.legacy.note_stop()
 
     def _review_arrival(self, situation: Situation) -> None:
@@ -288,10 +321,15 @@ class Service:
         self.signal = publishing.signal(context)
         self._time_wait(situation)
         self._plan_next_step(is_overdue=is_overdue)
+        self.has_bug = False
 
     def _attend_to_record(self, situation: Situation) -> None:
         context = self._context
         match context.role(context.timer.now):
+            case Role.OWNER if context.state is State.UNKNOWN and context.copy.has_started:
+                hold_unseen(context)
+            case Role.HEIR if context.state is State.UNKNOWN:
+                hold_unseen(context)
             case Role.OWNER:
                 publishing.publish(context, situation)
             case _ if context.state is State.UNKNOWN:

@@ -4,7 +4,7 @@ from math import inf
 from typing import Final
 
 from totemd.ha.core.model.conditions import Condition
-from totemd.ha.core.model.warning_kinds import LATE_STOP, MOVE_REFUSED
+from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.record import record
 
@@ -17,7 +17,7 @@ QUICK_RESORT_S: Final = 3.0
 """The same for a service that was given up without a restart, unless it keeps failing."""
 FORGIVEN_S: Final = 120.0
 """A service can fail for want of another one this long before the cluster sees that the other is down."""
-STRAY_WARNING_S: Final = 3600.0
+WARNING_S: Final = 3600.0
 
 
 @record
@@ -31,7 +31,7 @@ class _Failure:
 
 
 class Incidents:
-    """Recent failures, an abandoned unit, a stray copy, a refused move and a late stop."""
+    """Recent failures, an abandoned unit, a refused move and an internal error."""
 
     def __init__(self, timer: Timer) -> None:
         self._timer = timer
@@ -82,11 +82,11 @@ class Incidents:
         self._warnings.pop(MOVE_REFUSED, None)
 
     def reset(self) -> None:
-        """Begin afresh at an administrator's request. A late stop still calls for a check of the data."""
+        """Begin afresh at an administrator's request."""
         self.failures, self._abandoned = [], ""
         self.failed_start = ""
         self._is_restarting = False
-        self._warnings = {kind: one for kind, one in self._warnings.items() if kind == LATE_STOP}
+        self._warnings = {}
 
     def fail(self, cause: str, *, may_restart: bool = True, is_start: bool = False) -> None:
         """Count a failure."""
@@ -133,8 +133,8 @@ class Incidents:
         self._stopped.reset()
 
     def warn(self, warning: Condition) -> None:
-        """Show `warning` for STRAY_WARNING_S, in place of an earlier one of its kind."""
-        self._warnings[warning.kind] = self._timer.now + STRAY_WARNING_S, warning
+        """Show `warning` for WARNING_S, in place of an earlier one of its kind."""
+        self._warnings[warning.kind] = self._timer.now + WARNING_S, warning
 
     def expire(self, *, stopped: bool, moved: bool, can_move: bool) -> None:
         """Forget what is over. `moved` and `can_move` say whether another node owns the service, or could."""

@@ -1,6 +1,7 @@
 """What all services of one runner have in common."""
 
 from collections.abc import Callable
+from math import inf
 
 from totemd.ha.core.local.migration_queue import MigrationQueue
 from totemd.ha.core.local.starts import StartQueue
@@ -35,6 +36,8 @@ class Process:
     """Returns the service whose definition lists a unit or IP address, or ""."""
     is_virtual: bool = False
     """Whether the host is a virtual machine, or a container in one."""
+    unstable_until: float = -inf
+    """Until when services avoid this node, because the runners before this one have kept crashing (OWN-52)."""
 
 
 @record

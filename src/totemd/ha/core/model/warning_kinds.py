@@ -62,6 +62,8 @@ VITAL: Final = "vital"
 ADDRESS_TAKEN: Final = "address-taken"
 NO_GUARD: Final = "no-guard"
 """A node may start a new unit or payload at its boot. A node that cannot write a guard reports this as a bar."""
+INTERNAL_ERROR: Final = "internal-error"
+"""The warning that the runner has met an unexpected exception about the service."""
 UNWATCHED: Final = "unwatched"
 """A source's result has expired."""
 # The kinds that concern a service as a whole, and so are no warnings.

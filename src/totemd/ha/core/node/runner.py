@@ -1,7 +1,7 @@
 """The logic of totemd-services: runs a node's highly available services, reports on them and feeds the watchdog."""
 
-from collections.abc import Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from itertools import count
 from math import inf
 from typing import Final
@@ -11,10 +11,15 @@ from totemd.ha.core.lifecycle.service import Service
 from totemd.ha.core.local.migration_queue import MigrationQueue
 from totemd.ha.core.local.situation import Process, Situation
 from totemd.ha.core.local.starts import StartQueue
+from totemd.ha.core.model.conditions import EVIDENCE_LENGTH_MAX, Condition
+from totemd.ha.core.model.entries import with_findings
 from totemd.ha.core.model.migrations import with_confirmed_names
+from totemd.ha.core.model.observation import UNEXAMINED
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
+from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.signals import Signal, Signals, as_entry, sendable
 from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.warning_kinds import INTERNAL_ERROR
 from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.node.reporter import Reporter
 from totemd.ha.core.node.shutdown import Phase, Shutdown
@@ -32,6 +37,8 @@ from totemd.ownership.rules import FROZEN, POLL_MAX_S, Contender, LeaseState
 from totemd.record import replace
 from totemd.wire.witness import Stake
 
+CRASHES_MAX: Final = 3
+"""After this many recent crashes of its runners, a node is unstable (OWN-52)."""
 BYSTANDERS_PER_STEP: Final = 48
 """News that concerns all services is spread over several steps, so that it delays no poll and no deadline."""
 NAMING_RETRY_S: Final = 5.0
@@ -49,10 +56,18 @@ class Runner:
     - at the time that the previous `step` returned.
 
     A step visits only the services for which something has changed, and a poll only those that are `awake`.
+    An exception about one service ends only that visit (OWN-53).
     """
 
     def __init__(
-        self, me: Contender, host: Host, boot_id: str = "", memory_mib: int = 0, *, is_virtual: bool = False
+        self,
+        me: Contender,
+        host: Host,
+        boot_id: str = "",
+        memory_mib: int = 0,
+        *,
+        is_virtual: bool = False,
+        unstable_until: float = -inf,
     ) -> None:
         self._turns = Turns(me.nodeid)
         self._cold_start = ColdStart()
@@ -70,6 +85,7 @@ class Runner:
             self._destination,
             self._user_of,
             is_virtual,
+            unstable_until,
         )
         self._host = host
         self._reporter = Reporter(me, host, memory_mib, is_virtual=is_virtual)
@@ -78,6 +94,8 @@ class Runner:
         """All but the bystanders that wait for nothing. To these, a poll with the same reply means nothing."""
         self.stepped: list[str] = []
         """The services that the last step has visited. Nothing has changed for the others."""
+        self._undefined: set[str] = set()
+        """The services whose definition has caused an exception. Each read tries it again."""
         self._unpolled: list[Service] = []
         """Those that have woken since the last poll, and may have missed it."""
         self._poll_sent_at = self._polled_at = 0.0
@@ -96,6 +114,8 @@ class Runner:
         self._announced = Signals({})
         self.shutdown = Shutdown(me.nodeid, host.label)
         self._restart: DaemonRestart | None = None
+        self.feeds_until: float | None = None
+        """Until when the watchdog may be fed if this process dies; None while it is still a predecessor's (OWN-4)."""
         self._owns_watchdog = False
         self._watchdog_s = 0
         self._naming_at = -inf
@@ -110,6 +130,34 @@ class Runner:
             self.awake[name] = self.services[name]
             self._unpolled.append(self.services[name])
 
+    @contextmanager
+    def _contained(self, name: str, now: float) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self.note_bug(name, error, now)
+
+    def note_bug(self, name: str, error: Exception, now: float) -> None:
+        """Log an unexpected exception about a service, and show it in this node's report."""
+        self._host.log_bug(name, error)
+        evidence = f"totemd-services has met an internal error ({type(error).__name__})"[:EVIDENCE_LENGTH_MAX]
+        remedy = "report it, with the traceback in `journalctl -u totemd-services` on that node"
+        warning = Condition(INTERNAL_ERROR, name, evidence, remedy=remedy)
+        service = self.services.get(name)
+        if service is not None:
+            service.note_bug(warning, now)
+            try:
+                self._reporter.update(name, service.fitness(self._situation, now))
+                return
+            except Exception as second:
+                self._host.log_bug(name, second)
+        definition = service.definition if service else self._snapshot and self._snapshot.definitions.get(name)
+        if definition:
+            is_stray = service is not None and service.may_be_stray(now)
+            entry = Fitness(name, definition.revision, stray=is_stray)
+            conditions = warning, *UNEXAMINED.conditions
+            self._reporter.update(name, with_findings(entry, UNEXAMINED, conditions, definition.acknowledged))
+
     def observe(self, snapshot: Snapshot, read_at: float, now: float) -> None:
         """Update the definitions, owners and placement of the highly available services from `snapshot`.
 
@@ -123,20 +171,19 @@ class Runner:
         self._fencer.observe(snapshot, read_at)
         is_placed = False
         added = snapshot.definitions.keys() - self.services.keys()
-        for name, definition in snapshot.definitions.items():
+        undefined, self._undefined = self._undefined, set()
+        for name in undefined - snapshot.definitions.keys() - self.services.keys():
+            self._reporter.update(name, None)
+        for name in snapshot.definitions:
             if name in added:
                 is_placed = True
-                placement = Placement(snapshot, self._present, name, definition, self._announced)
-                self.services[name] = Service(self._process, name, definition, placement)
-                self.awake[name] = self.services[name]
+                self._define(name, snapshot, now)
         affected = self._affected(before, snapshot)
         for name, service in self.services.items():
-            removed = _is_removed(snapshot, service)
-            if (name in affected and name not in added) or removed != service.removed:
-                # After a faulty edit, a service keeps its last valid definition.
-                service.define(snapshot.definitions.get(name, service.definition), now, removed=removed)
-                service.place(Placement(snapshot, self._present, name, service.definition, self._announced))
+            is_changed = name in affected or name in undefined
+            if (is_changed and name not in added) or _is_removed(snapshot, service) != service.removed:
                 is_placed = True
+                self._define(name, snapshot, now)
             version = snapshot.versions.get(f"{OWNERS}/{name}", 0)
             if service.ownership.observe(snapshot.owners.get(name), version, service.definition.terms, read_at, now):
                 service.wake()
@@ -157,6 +204,21 @@ class Runner:
                     named.validate()
                     snapshot.check_room(name, named)
                     self._host.write(path, encode(named), snapshot.versions[path], lambda *_: None)
+
+    def _define(self, name: str, snapshot: Snapshot, now: float) -> None:
+        """Create or update a service's controller."""
+        self._undefined.add(name)
+        with self._contained(name, now):
+            service = self.services.get(name)
+            # After a faulty edit, a service keeps its last valid definition.
+            definition = snapshot.definitions.get(name) or self.services[name].definition
+            placement = Placement(snapshot, self._present, name, definition, self._announced)
+            if service is None:
+                self.services[name] = self.awake[name] = Service(self._process, name, definition, placement)
+            else:
+                service.define(definition, now, removed=_is_removed(snapshot, service))
+                service.place(placement)
+            self._undefined.remove(name)
 
     def _claims(self) -> dict[str, NodeId]:
         return {name: self._process.me.nodeid for name, one in self.awake.items() if one.ownership.claims}
@@ -210,11 +272,18 @@ class Runner:
         if self._restart:
             self._restart.polled(lease, now)
         for service in self.awake.values():
-            service.polled(self._lease, sent_at, now)
+            self._pass_poll(service)
         if lease.present is not None and (lease.present, lease.entries) != (self._present, self._entries):
             self._note_runners(lease.present, lease.entries)
         if is_new:
             self.shutdown.polled(lease)
+
+    def _pass_poll(self, service: Service) -> None:
+        # This is all the work of an idle runner, so it does without the generator of `_contained`.
+        try:
+            service.polled(self._lease, self._poll_sent_at, self._polled_at)
+        except Exception as error:
+            self.note_bug(service.name, error, self._polled_at)
 
     def _note_runners(self, present: Mapping[str, NodeId], entries: tuple[bytes, ...]) -> None:
         are_same = present == self._present
@@ -227,7 +296,8 @@ class Runner:
         are_same = are_same and before.cannot_report == self._announced.cannot_report
         for name, service in self.services.items():
             if not are_same or before.about(name) != self._announced.about(name):
-                service.place(Placement(self._snapshot, present, name, service.definition, self._announced))
+                with self._contained(name, self._polled_at):
+                    service.place(Placement(self._snapshot, present, name, service.definition, self._announced))
         self._plan()
 
     def workload_changed(self, name: str) -> None:
@@ -338,22 +408,14 @@ class Runner:
         due = self._due(now)
         self.stepped = [service.name for service in due]
         # The report goes first, so that other nodes do not wait for this one to claim a service that it gives up.
-        for service in due:
-            service.review(situation, now)
-            self._reporter.update(service.name, service.fitness(situation, now))
-        if self._lease.quorate and self.services:
+        reviewed = [service for service in due if self._try_half_step(self._review_service, service, now)]
+        if self._lease.quorate and (self.services or self._undefined):
             self._reporter.step(now, self._lease.overlap, leaving=bool(situation.leaving))
-        for service in due:
-            service.step(situation, now)
-            if service.removed and service.stopped and not service.ownership.may_inherit(now):
-                service.workload.close()
-                self._starts.leave(service.name)
-                self._reporter.update(service.name, None)
-                self._stakes.pop(service.name, None)
-                del self.services[service.name]
-                del self.awake[service.name]
-            elif service.due_at == inf and service.is_bystander(self._lease):
-                del self.awake[service.name]
+        for service in reviewed:
+            self._try_half_step(self._step_service, service, now)
+        if self._owns_watchdog:
+            relying = (one.ownership for one in self.awake.values() if one.ownership.watchdog_s and not one.stopped)
+            self.feeds_until = min((one.stop_at for one in relying), default=-inf)
         for name in self._starts.step(now):
             self.services[name].wake()
         needs_plan = self._turns.step(self._lease, now)
@@ -366,10 +428,33 @@ class Runner:
             timers.append(self._bystanders_at)
         return max(now, min(timers))
 
+    def _try_half_step(self, half: Callable[[Service, float], None], service: Service, now: float) -> bool:
+        with self._contained(service.name, now):
+            half(service, now)
+            return True
+        service.put_off_step(now)
+        return False
+
+    def _review_service(self, service: Service, now: float) -> None:
+        service.review(self._situation, now)
+        self._reporter.update(service.name, service.fitness(self._situation, now))
+
+    def _step_service(self, service: Service, now: float) -> None:
+        service.step(self._situation, now)
+        if service.removed and service.stopped and not service.ownership.may_inherit(now):
+            self._starts.leave(service.name)
+            self._reporter.update(service.name, None)
+            self._stakes.pop(service.name, None)
+            del self.services[service.name]
+            del self.awake[service.name]
+            service.close()
+        elif service.due_at == inf and service.is_bystander(self._lease):
+            del self.awake[service.name]
+
     def _repeat_poll(self) -> None:
         """Pass the last poll to the services that have slept through it. A claim's deadline counts from it."""
         while self._unpolled:
-            self._unpolled.pop().polled(self._lease, self._poll_sent_at, self._polled_at)
+            self._pass_poll(self._unpolled.pop())
 
     def _due(self, now: float) -> list[Service]:
         due = []
@@ -403,11 +488,12 @@ class Runner:
 
     def _feed_watchdog(self, situation: Situation, now: float) -> Situation:
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.
-        self._owns_watchdog = self._owns_watchdog or all(
-            service.stopped or (service.ownership.token and service.may_adopt(now))
-            for service in self.services.values()
-            if service.definition.terms.watchdog_s or ((found := service.ownership.record) and found.terms.watchdog_s)
-        )
+        if not self._owns_watchdog and self._undefined <= self.services.keys():
+            self._owns_watchdog = all(
+                one.stopped or one.ownership.token
+                for one in self.services.values()
+                if one.definition.terms.watchdog_s or ((found := one.ownership.record) and found.terms.watchdog_s)
+            )
         fenced = [one for one in self.awake.values() if one.is_fenced]
         if not self._owns_watchdog or any(service.needs_reset(now) for service in fenced):
             return situation

@@ -10,6 +10,7 @@ from totemd.ownership.rules import RESERVED, OwnerRecord
 
 REASON_LENGTH_MAX: Final = 300
 
+KEEPS_CRASHING: Final = "its totemd-services keeps crashing"
 MOVED: Final = "an administrator moved it"
 SETTLED: Final = "it has not moved or restarted recently"
 

@@ -29,10 +29,11 @@ class Environment:
         update(self._files.environment, "".join(f"{key}={value}\n" for key, value in self.variables.items()))
 
     def inherit(self) -> bool:
-        """Return whether an earlier runner has left the service running in maintenance, and take its variables."""
+        """Return whether an earlier runner has left the service running or moving, and take its variables."""
         with suppress(OSError, ValueError):
-            if path_exists(self._files.owner):
-                self.variables = dict(line.split("=", 1) for line in self._files.environment.read_text().split())
+            text = self._files.environment.read_text()
+            if path_exists(self._files.owner) or _MOVING in text:
+                self.variables = dict(line.split("=", 1) for line in text.replace(_MOVING, "").split())
                 return True
         return False
 

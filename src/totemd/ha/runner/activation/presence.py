@@ -1,6 +1,7 @@
 """What of a service may be active on this host, and until when, for the dead man's switch and any later runner."""
 
 import json
+import time
 from contextlib import suppress
 from dataclasses import asdict
 from ipaddress import ip_interface
@@ -34,6 +35,8 @@ class Leftover:
     resources: Resources | None
     footprint: Footprint
     deadline: Deadline | None
+    escaped: tuple[tuple[str, int, int], ...] = ()
+    """The processes in `footprint.escaped`, each after its unit. They can be found only while their parents live."""
 
 
 def read_leftovers() -> dict[str, Leftover]:
@@ -41,12 +44,21 @@ def read_leftovers() -> dict[str, Leftover]:
     found = {}
     for name in active_services():
         files, resources, deadline = ServiceFiles(name), None, None
-        with suppress(FileNotFoundError, InvalidDocument):
-            resources = decode(Resources, files.resources.read_bytes())
+        escaped: tuple[tuple[str, int, int], ...] = ()
+        with suppress(FileNotFoundError, InvalidDocument, ValueError, TypeError):
+            stored = files.resources.read_bytes()
+            resources = decode(Resources, stored)
+            escaped = tuple((unit, pid, started) for unit, pid, started in json.loads(stored).get("escaped", ()))
         with unless_shortage():
-            deadline = None if path_exists(files.frozen) else Deadline(files.deadline)
-        found[name] = Leftover(resources, footprint.load(name), deadline)
+            deadline = Deadline(files.deadline)
+        found[name] = Leftover(resources, footprint.load(name), deadline, escaped)
     return found
+
+
+def why_killed(deadline: float) -> str:
+    """Describe a kill for the history, which may hear of it much later."""
+    moment = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(time.time() + deadline - clock()))
+    return f"its deadline passed at {moment}, and no totemd-services had renewed it"
 
 
 class Presence:
@@ -63,10 +75,14 @@ class Presence:
         self._disks_of_host: set[str] = set()
         """The sources of bind mounts. They stay the host's, also if it unmounts them for a while."""
         self.group, self.addresses = group, addresses
+        for unit, pid, started in leftover.escaped:
+            group.escaped.setdefault(unit, {})[pid] = started
         self.files = ServiceFiles(self._name)
         self.recorded = leftover.footprint
-        self.deadline = inf
+        self.deadline = self._shared.at if self._shared else inf
         self.is_killed = False
+        self.expired_at: float | None = None
+        """The deadline at which the service was killed, unless the core has killed it before."""
 
     def cover(self, resources: Resources) -> None:
         """Say what `record` is to list. An address must be on record before it is added."""
@@ -97,13 +113,32 @@ class Presence:
         self._disks_of_host |= seen - own
         current = current._replace(disks=sorted({*current.disks, *(own - self._disks_of_host)}))
         self._deadman.watch(current, is_new=False)
-        update(self.files.resources, json.dumps(asdict(self._resources) | {"footprint": current._asdict()}))
+        stored = asdict(self._resources) | {"footprint": current._asdict()}
+        if escaped := [(unit, *process) for unit, found in self.group.escaped.items() for process in found.items()]:
+            stored["escaped"] = escaped
+        update(self.files.resources, json.dumps(stored))
         self.recorded = current
 
     def move_deadline(self, deadline: float) -> bool:
         """Return False if the dead man's switch may have acted on the previous one."""
-        self.deadline = deadline
-        return self._shared is None or self._shared.move(deadline)
+        before, self.deadline = self.deadline, deadline
+        if self._shared is None or self._shared.move(deadline):
+            return True
+        self._note_expiry(before)
+        return False
+
+    def _note_expiry(self, deadline: float) -> None:
+        if self._shared and not self.is_killed and clock() >= deadline:
+            self.expired_at = self.expired_at or deadline
+
+    def note_kill(self) -> None:
+        self._note_expiry(self.deadline)
+        self.is_killed = True
+
+    @property
+    def is_intact(self) -> bool:
+        """See `Workload.is_intact`. Each stop and each kill begins with the removal of that file."""
+        return not self.is_killed and clock() < self.deadline and path_exists(self.files.owner)
 
     def mark_frozen(self) -> None:
         """Record whether the service has a deadline."""
@@ -145,6 +180,7 @@ class Presence:
 
     def clear(self) -> float:
         """Delete the record of a stopped service. Return for how long it may have outlasted its deadline."""
+        self._note_expiry(self.deadline)
         self.addresses.remove()
         self.files.remove()
         self.group.escaped.clear()

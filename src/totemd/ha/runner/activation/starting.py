@@ -14,6 +14,7 @@ from totemd.ha.runner.activation.stopping import Stopper
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.unit_group import RECHECK_S
 from totemd.host.clock import clock
+from totemd.host.paths import path_exists
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
@@ -31,6 +32,8 @@ class Starter:
         self._stopper = stopper
         self.owes_addresses = False
         """Whether the addresses come last, and have yet to be added."""
+        self.takes_over = False
+        """Whether an earlier runner has begun this start, so that nothing of it may be repeated."""
         self._allows_timed_takeover = False
 
     def note_record(self, record: OwnerRecord | None) -> None:
@@ -103,6 +106,8 @@ class Starter:
         await trio.lowlevel.checkpoint_if_cancelled()
         parts.presence.record()
         parts.environment.write()
+        if not self.takes_over:
+            parts.presence.files.started.unlink(missing_ok=True)
         await parts.host.deadman.confirm()
         await trio.lowlevel.checkpoint_if_cancelled()
         with self._before_deadline():
@@ -119,10 +124,24 @@ class Starter:
         if observer.guests.transfer.has_receiver and await parts.systemd.is_shutting_down():
             await parts.units.start_despite_shutdown(self._before_unit)
         else:
-            await parts.units.start(self._stopper.kept, self._before_unit)
+            await parts.units.start(await self._done_already(), self._before_unit)
         observer.guests.note_started()
         with SHORTAGES.tolerated():
             parts.presence.record()
+            parts.presence.files.started.touch()
+
+    async def _done_already(self) -> set[str]:
+        """Return the units that need no start. The start of an active unit would run its tasks again."""
+        units = self._parts.units
+        tasks = {name for name, member in units.scope.members.items() if member.unit.is_task}
+        if not self.takes_over:
+            return tasks.intersection(self._stopper.kept)
+        await units.wait_for_systemd()
+        active = {name for name, state in units.states.items() if state.is_up}
+        if path_exists(self._parts.presence.files.started):
+            return active | tasks
+        earlier = {other for name in active for other in units.scope.started_before([name])}
+        return active | (tasks & earlier)
 
     async def _before_unit(self) -> None:
         await self._observer.watch_mounts()

@@ -1,20 +1,16 @@
-"""Runs a source's code, so that a bug in it cannot end the runner, and with it all services."""
+"""Runs a source's code, so that a bug in it costs only its own results."""
 
 import traceback
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import trio
 
 from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.observation import CLEAR, UNEXAMINED, Observation, combine, unseen
+from totemd.ha.runner.boundary import RETRY_S, contained
 from totemd.ha.runner.sources.source import HostSource, Result, ServiceSource, Source, Watched
 from totemd.host.shortage.failures import SHORTAGES
-
-RETRY_S: Final = 1.0
-"""The longest pause after a source has failed."""
 
 
 class Contained:
@@ -27,22 +23,22 @@ class Contained:
         """Why the last examination has failed."""
 
     def concerns(self, service: Watched) -> bool:
-        with self._containing():
+        with contained(self._log):
             return bool(self._source.concerns(service))
         return True
 
     def pause_s(self) -> float:
-        with self._containing():
+        with contained(self._log):
             return max(0.0, self._source.pause_s())
         return RETRY_S
 
     def first_result(self) -> Observation:
-        with self._containing():
+        with contained(self._log):
             return _checked(self._source.first_result())
         return UNEXAMINED
 
     def lapse(self, last: Observation) -> Observation:
-        with self._containing():
+        with contained(self._log):
             return _checked(self._source.lapse(last, self.error))
         # The source may be one that looks for copies of the service.
         unknown = unseen(f"the node cannot examine the {self._source.topic}", last)
@@ -50,7 +46,7 @@ class Contained:
 
     async def examine(self, services: Sequence[Watched]) -> list[Observation | None] | None:
         """Return a result for each service, or None if the source has failed."""
-        with self._containing() as errors:
+        with contained(self._note_failure):
             try:
                 results = await self._ask(services)
             finally:
@@ -58,11 +54,10 @@ class Contained:
                 await trio.lowlevel.checkpoint_if_cancelled()
             self.error = ""
             return results
-        self.error = _describe(errors[0])
         return None
 
     async def repair(self, task: Callable[[], Awaitable[object]]) -> None:
-        with self._containing():
+        with contained(self._log):
             await task()
 
     async def _ask(self, services: Sequence[Watched]) -> list[Observation | None]:
@@ -73,20 +68,16 @@ class Contained:
         found = await source.examine(services)
         return [_as_observation(found.get(service.name, CLEAR)) for service in services]
 
-    @contextmanager
-    def _containing(self) -> Iterator[list[Exception]]:
-        """Log and suppress all errors. The list has them afterwards."""
-        errors: list[Exception] = []
-        try:
-            yield errors
-        except* Exception as group:
-            errors += group.exceptions
-        for error in errors:
-            if isinstance(error, OSError | MemoryError | OperatorError):
-                SHORTAGES.explain(error)
-                self._complain(f"cannot examine the {self._source.topic}: {_describe(error)}")
-            else:
-                self._complain("".join(traceback.format_exception(error)))
+    def _note_failure(self, error: Exception) -> None:
+        self.error = _describe(error)
+        self._log(error)
+
+    def _log(self, error: Exception) -> None:
+        if isinstance(error, OSError | MemoryError | OperatorError):
+            SHORTAGES.explain(error)
+            self._complain(f"cannot examine the {self._source.topic}: {_describe(error)}")
+        else:
+            self._complain("".join(traceback.format_exception(error)))
 
 
 def create(kind: type[HostSource | ServiceSource]) -> HostSource | ServiceSource:

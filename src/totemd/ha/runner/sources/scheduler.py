@@ -7,8 +7,9 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model.observation import CLEAR, Observation
+from totemd.ha.runner.boundary import RETRY_S
 from totemd.ha.runner.pacing import Pacer, with_poll
-from totemd.ha.runner.sources.containment import RETRY_S, Contained, create
+from totemd.ha.runner.sources.containment import Contained, create
 from totemd.ha.runner.sources.source import HostSource, ServiceSource, Source, Watched
 
 GATHER_S: Final = 0.05

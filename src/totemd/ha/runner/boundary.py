@@ -1,0 +1,37 @@
+"""The one way in which an exception about a service is kept from ending the runner (OWN-53)."""
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import Final, TypeAlias
+
+import trio
+
+RETRY_S: Final = 1.0
+"""The longest pause before what has failed is tried again."""
+
+Report: TypeAlias = Callable[[Exception], object]
+
+
+@contextmanager
+def contained(report: Report) -> Iterator[None]:
+    """Pass the block's exceptions to `report`, also those of a nursery. A cancellation goes through."""
+    try:
+        yield
+    except* Exception as group:
+        for error in _leaves(group):
+            report(error)
+
+
+async def keep_running(task: Callable[[], Awaitable[object]], report: Report) -> None:
+    """Run a task, and begin it anew after each exception."""
+    while True:
+        with contained(report):
+            await task()
+            return
+        await trio.sleep(RETRY_S)
+
+
+def _leaves(error: Exception) -> list[Exception]:
+    if isinstance(error, ExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
+    return [error]
