@@ -11,6 +11,8 @@ from totemd_lab.released import Ended
 
 BY_CHANCE = re.compile(r"gather_cause\.(?!started)")
 """Counters that exist only once their cause has occurred, which depends on the order in which the nodes come up."""
+REMOVED = re.compile(r"\.(confirmed_payloads|barring_payloads)$|\.units\b[^ ]*\.(lifts_pin|payloads|dormant)$")
+"""The paths of the keys that the changelog lists as removed."""
 
 
 @dataclass(frozen=True)
@@ -43,14 +45,16 @@ class Kept:
             lost = [
                 f"{at}.{key}: is gone, it was {before[key]!r}"
                 for key in before.keys() - now.keys()
-                if not BY_CHANCE.search(key)
+                if not (BY_CHANCE.search(key) or REMOVED.search(f"{at}.{key}"))
             ]
             for key in before.keys() & now.keys():
                 is_free = free or key in self.free or f"{before.get('is')}.{key}" in self.free
                 lost += self.missing(before[key], now[key], f"{at}.{key}", free=is_free)
             return lost
         if isinstance(before, list) and name in self.growing:
-            return [f"{at}: no {item!r}" for item in before if all(self.missing(item, one, free=free) for one in now)]
+            # A schema lists its required keys.
+            kept = (item for item in before if not REMOVED.search(f"{at}.{item}"))
+            return [f"{at}: no {item!r}" for item in kept if all(self.missing(item, one, free=free) for one in now)]
         if isinstance(before, list) and (free or len(before) == len(now)):
             return [
                 line
