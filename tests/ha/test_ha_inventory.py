@@ -336,3 +336,16 @@ async def test_a_renamed_service_has_no_conflict_with_one_that_is_removed_during
         while not host.inventory.is_settled:
             await trio.sleep(0.005)
     assert {bool(call.args[0].conflicts) for call in renamed.rescoped.call_args_list} == {not is_removed}
+
+
+async def test_an_exception_in_a_scan_is_told_to_the_services_and_ends_nothing(host):
+    complaints = []
+    host.inventory._complain = complaints.append
+    host.inventory.systemd.silent_s = 0
+    describe, host.inventory.systemd.describe = host.inventory.systemd.describe, AsyncMock(side_effect=KeyError("bug"))
+    with pytest.raises(OSError, match="internal error"):
+        await subscribe(host)
+    assert (type(host.subscriber.note_bug.call_args.args[0]), "Traceback" in complaints[0]) == (KeyError, True)
+    host.inventory.systemd.describe = describe
+    await rescan(host)
+    assert host.subscriber.rescoped.called

@@ -28,6 +28,7 @@ class Host:
     def __init__(self, tasks, state=State.STOPPED):
         self.tasks = tasks
         self.vetter = self
+        self.note_bug = lambda _name, error: pytest.fail(repr(error))
         self.finding = ()
         self.probed = []
         self.admitted = []

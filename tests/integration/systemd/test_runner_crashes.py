@@ -2,6 +2,7 @@
 
 import time
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -110,3 +111,38 @@ def test_a_runner_that_comes_back_without_quorum_leaves_the_deadlines_in_force(j
         host.must("systemctl", "kill", "--signal=KILL", RUNNER)
         judge.wait_running(others(OWNER))
     judge.cluster.wait_for_member(OWNER)
+
+
+BUG = """
+import sys
+if "run" in sys.orig_argv:
+    from totemd.ha.core.lifecycle.service import Service
+    def step(service, *arguments, real=Service.step):
+        assert not (service.name == "web" and os.path.exists("/run/bug")), "a planted bug"
+        real(service, *arguments)
+    Service.step = step
+"""
+
+
+def test_an_exception_about_one_service_shows_in_health_and_leaves_its_deadline_in_force(judge):
+    host = judge.cluster.node(OWNER)
+    with crashes.same_processes(host, WORKERS):
+        # The watchdog's stand-in has a module that each runner imports.
+        host.must("sh", "-ec", 'printf %s "$1" | tee -a /opt/pipe/lib/*/site-packages/usercustomize.py', "sh", BUG)
+        host.must("systemctl", "kill", "--signal=KILL", RUNNER)
+        judge.watch(7)
+        runner = host.property(RUNNER, "MainPID")
+        host.must("sh", "-ec", "touch /run/bug; totemctl service set web --prefer hake --no-wait")
+        for command in ("totemctl health", "totemctl service status web"):
+            judge.cluster.wait(command, partial(shows_bug, judge, command))
+        judge.watch(7)
+    assert "a planted bug" in host.journal()
+    with faults.cut_off(judge.cluster, host):
+        judge.wait_running(others(OWNER))
+    host.must("rm", "/run/bug")
+    judge.cluster.wait_for_member(OWNER)
+    assert host.property(RUNNER, "MainPID") == runner
+
+
+def shows_bug(judge, command):
+    return "internal error" in " ".join(judge.cluster.shell(NAMES[1], command, check=False).split())

@@ -1,5 +1,6 @@
 """The one way in which an exception about a service is kept from ending the runner (OWN-53)."""
 
+import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeAlias
@@ -29,6 +30,10 @@ async def keep_running(task: Callable[[], Awaitable[object]], report: Report) ->
             await task()
             return
         await trio.sleep(RETRY_S)
+
+
+def describe_bug(error: Exception) -> str:
+    return f"internal error: {''.join(traceback.format_exception(error))}"
 
 
 def _leaves(error: Exception) -> list[Exception]:

@@ -50,7 +50,7 @@ class _Call:
         self.data = data
         self.apply = apply
         self.done = trio.Event()
-        self.result: Body | OSError = Silent(SILENT)
+        self.result: Body | Exception = Silent(SILENT)
 
 
 class Bus:
@@ -96,7 +96,7 @@ class Bus:
             await call.done.wait()
         finally:
             self._calls.pop(serial, None)
-        if isinstance(call.result, OSError):
+        if isinstance(call.result, Exception):
             raise call.result
         return call.result
 
@@ -105,10 +105,12 @@ class Bus:
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._ping)
             while True:
-                with suppress(OSError, trio.BrokenResourceError):
-                    async with await trio.open_unix_socket(SOCKET) as stream:
-                        await self._converse(stream)
-                self._outgoing = bytearray().join(call.data for call in self._calls.values())
+                try:
+                    with suppress(OSError, trio.BrokenResourceError):
+                        async with await trio.open_unix_socket(SOCKET) as stream:
+                            await self._converse(stream)
+                finally:
+                    self._outgoing = bytearray().join(call.data for call in self._calls.values())
                 await trio.sleep(RECONNECT_S)
 
     async def _ping(self) -> None:
@@ -163,13 +165,17 @@ class Bus:
         if message[1] == _SIGNAL:
             self._signalled(fields[HeaderFields.member], fields[HeaderFields.path], message)
         elif call := self._calls.pop(fields.get(HeaderFields.reply_serial, 0), None):
-            has_properties = fields.get(HeaderFields.signature) == "a{sv}"
-            body = (decode_properties(message, body_start(message)),) if has_properties else body_of(message)
-            call.result = body
-            if message[1] == MessageType.error.value:
-                call.result = OSError(body[0] if body else fields[HeaderFields.error_name])
-            elif call.apply:
-                call.apply(body)
+            try:
+                has_properties = fields.get(HeaderFields.signature) == "a{sv}"
+                body = (decode_properties(message, body_start(message)),) if has_properties else body_of(message)
+                call.result = body
+                if message[1] == MessageType.error.value:
+                    call.result = OSError(body[0] if body else fields[HeaderFields.error_name])
+                elif call.apply:
+                    call.apply(body)
+            except Exception as error:
+                # It concerns only the caller, whose boundary knows the service (OWN-53).
+                call.result = error
             call.done.set()
 
 

@@ -2,7 +2,6 @@
 
 import os
 import re
-import traceback
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -17,6 +16,7 @@ from totemd.ha.core.model.definitions import Definition, Resources, same_resourc
 from totemd.ha.core.model.inquiries import Neighbour
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
+from totemd.ha.runner.boundary import describe_bug, keep_running
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.pacing import Pacer, with_poll
 from totemd.ha.runner.scope import Request, Role, Scope, note_awaited, resolve
@@ -93,6 +93,9 @@ class Subscriber(Protocol):
     def mount_changed(self) -> None:
         """Take note that the mount of the shared files has gone, is still away, or has returned."""
 
+    def note_bug(self, error: Exception) -> None:
+        """Take an unexpected exception that may concern the service."""
+
 
 class Inventory:
     """The units of all services on this host."""
@@ -138,9 +141,8 @@ class Inventory:
     async def run(self) -> None:
         """Follow the host until cancelled."""
         async with trio.open_nursery() as tasks:
-            for task in (self.systemd.run, self._audit, self._examine_new_units):
-                tasks.start_soon(task)
-            tasks.start_soon(self.shared_mount.run)
+            for task in (self.systemd.run, self._audit, self._examine_new_units, self.shared_mount.run):
+                tasks.start_soon(keep_running, task, self._note_bug)
             while True:
                 with trio.move_on_after(RETRY_S if self.error else float("inf")):
                     await self._outdated.wait()
@@ -154,14 +156,19 @@ class Inventory:
                     self._confirmed = {}
                     self._complain(self.error)
                 except Exception as error:
-                    # A scan is about one service more often than not. Running services do not need it (OWN-53).
                     self.error = f"cannot examine the units: an internal error ({type(error).__name__})"
                     self._confirmed = {}
-                    self._complain("".join(traceback.format_exception(error)))
+                    self._note_bug(error)
                 self.is_settled = not (self.error or self._outdated.is_set())
                 scanned.set()
                 self._note_progress()
                 self._changed()
+
+    def _note_bug(self, error: Exception) -> None:
+        """Running services go on without the inventory, but any start may need it (OWN-53)."""
+        self._complain(describe_bug(error))
+        for subscriber in self._subscribers.values():
+            subscriber.note_bug(error)
 
     # Requests
 

@@ -8,7 +8,6 @@ import signal
 import socket
 import sys
 import threading
-import traceback
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -48,7 +47,7 @@ from totemd.ha.runner.activation.jobs import SharedJobs
 from totemd.ha.runner.activation.presence import Leftover, read_leftovers, why_killed
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.audits.surveyor import Surveyor
-from totemd.ha.runner.boundary import RETRY_S, contained
+from totemd.ha.runner.boundary import RETRY_S, contained, describe_bug
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.footprint import Footprint
@@ -361,12 +360,12 @@ class RunnerProcess:
             self._status = status
             notify_service_manager(f"STATUS={one_line(status)}", wait_s=0)
 
-    def _log_rate_limited(self, error: object) -> None:
+    def _log_rate_limited(self, error: object, prefix: str = "") -> None:
         """Log an error that recurs with every retry, at most once per LOG_REPEAT_S."""
         if clock() >= self._complaints.get(str(error), -LOG_REPEAT_S) + LOG_REPEAT_S:
             self._complaints = {text: at for text, at in self._complaints.items() if clock() < at + LOG_REPEAT_S}
             self._complaints[str(error)] = clock()
-            _log(str(error))
+            _log(f"{prefix}{error}")
 
     # Events
 
@@ -675,7 +674,8 @@ class RunnerProcess:
         self._warnings.set(name, warnings)
 
     def log_bug(self, name: str, error: Exception) -> None:
-        self._log_rate_limited(f"internal error about service {name}: {''.join(traceback.format_exception(error))}")
+        # One exception can concern a thousand services. The warnings name them all.
+        self._log_rate_limited(describe_bug(error), f"service {name}: ")
 
     def _note_ending(self, name: str, text: str) -> None:
         self._notes.add("service_stopped", f"{text}, a payload of service {name}", name)

@@ -52,7 +52,6 @@ class SystemdWorkload:
         self._name = name
         self._host = host
         self.definition = definition
-        self._note_bug = partial(host.note_bug, name)
         # This workload manages what an earlier runner has started. If that is outdated, the core replaces it later.
         leftover = leftover or Leftover(None, Footprint(name), None)
 
@@ -302,7 +301,7 @@ class SystemdWorkload:
         return self._vetting.withholds
 
     def rescoped(self, scope: Scope) -> None:
-        with contained(self._note_bug):
+        with contained(self.note_bug):
             if self._vetting.note_scope():
                 # A look that began without the units says nothing about them.
                 self._phase_scope.cancel()
@@ -323,8 +322,11 @@ class SystemdWorkload:
         if self.is_active:
             parts.presence.record()
 
+    def note_bug(self, error: Exception) -> None:
+        self._host.note_bug(self._name, error)
+
     def mount_changed(self) -> None:
-        with contained(self._note_bug):
+        with contained(self.note_bug):
             self._parts.mount_need.update(is_active=self.is_active)
         self.wake()
 
@@ -352,7 +354,7 @@ class SystemdWorkload:
         self._changed()
 
     def _results_changed(self) -> None:
-        with contained(self._note_bug):
+        with contained(self.note_bug):
             self._kill_if_stalled()
             self._describe_units()
         # A look at a standby asks systemd, and only a payload can have come or gone without an event.
@@ -457,7 +459,7 @@ class SystemdWorkload:
             async with trio.open_nursery() as tasks:
                 run_jobs = partial(self._parts.jobs.run, lambda: (self.definition, self.state), self._parts.log)
                 for task in (self._follower.run, run_jobs, self._parts.units.supervised.tracker.kill_on_request):
-                    tasks.start_soon(keep_running, task, self._note_bug)
+                    tasks.start_soon(keep_running, task, self.note_bug)
                 while not self.closed:
                     with trio.CancelScope() as self._phase_scope:
                         await keep_running(self._try_phase, self._phase_failed)
@@ -466,7 +468,7 @@ class SystemdWorkload:
             await self._observer.drbd.close()
 
     def _phase_failed(self, error: Exception) -> None:
-        self._note_bug(error)
+        self.note_bug(error)
         # A start that fails in the same way each time must not keep the service from the other nodes.
         if self.state is State.STARTING:
             self._start_failure = f"totemd-services has met an internal error ({type(error).__name__})"

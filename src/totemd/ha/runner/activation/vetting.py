@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import partial
 from ipaddress import ip_interface
 from typing import Final, NamedTuple
 
@@ -12,6 +13,7 @@ from totemd.ha.core.model.contradictions import awaits_vetting
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.warning_kinds import OBJECTION
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
+from totemd.ha.runner.boundary import keep_running
 from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -82,7 +84,7 @@ class Vetting:
             else:
                 assert self._parts.host.vetter is not None
                 self._found = self._found if _objects(self._found) else _PENDING
-                self._parts.host.vetter.tasks.start_soon(self._examine, question, self._task)
+                self._parts.host.vetter.tasks.start_soon(self._keep_examining, question, self._task)
             self._parts.host.changed(self._parts.name)
         if question is None and self.withholds:
             self._admit()
@@ -115,20 +117,23 @@ class Vetting:
         self._stage = _Stage.ADMITTED if self._held_for else _Stage.TAKEN
         self._parts.host.inventory.admit(self._parts.name)
 
-    async def _examine(self, question: _Question, task: trio.CancelScope) -> None:
+    async def _keep_examining(self, question: _Question, task: trio.CancelScope) -> None:
+        with task:
+            await keep_running(partial(self._examine, question), partial(self._parts.host.note_bug, self._parts.name))
+
+    async def _examine(self, question: _Question) -> None:
         parts = self._parts
         vetter = parts.host.vetter
         assert vetter is not None
         definition = question.definition
-        with task:
-            while True:
-                addresses = self._lacking(definition.resources) if question.probes else []
-                found = await vetter.examine(parts.name, definition, addresses, with_units=self.withholds)
-                await trio.lowlevel.checkpoint_if_cancelled()
-                self._note_result(question, found)
-                if not found:
-                    return
-                await trio.sleep(RETRY_S)
+        while True:
+            addresses = self._lacking(definition.resources) if question.probes else []
+            found = await vetter.examine(parts.name, definition, addresses, with_units=self.withholds)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._note_result(question, found)
+            if not found:
+                return
+            await trio.sleep(RETRY_S)
 
     def _lacking(self, resources: Resources) -> list[str]:
         """Return the addresses that the service does not have on this host, with whichever prefix length."""

@@ -1,6 +1,5 @@
 """Runs a source's code, so that a bug in it costs only its own results."""
 
-import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import trio
@@ -8,7 +7,7 @@ import trio
 from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.observation import CLEAR, UNEXAMINED, Observation, combine, unseen
-from totemd.ha.runner.boundary import RETRY_S, contained
+from totemd.ha.runner.boundary import RETRY_S, contained, describe_bug
 from totemd.ha.runner.sources.source import HostSource, Result, ServiceSource, Source, Watched
 from totemd.host.shortage.failures import SHORTAGES
 
@@ -77,7 +76,7 @@ class Contained:
             SHORTAGES.explain(error)
             self._complain(f"cannot examine the {self._source.topic}: {_describe(error)}")
         else:
-            self._complain("".join(traceback.format_exception(error)))
+            self._complain(describe_bug(error))
 
 
 def create(kind: type[HostSource | ServiceSource]) -> HostSource | ServiceSource:
