@@ -203,6 +203,10 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
     for path, methods in document["paths"].items():
         for method, described in methods.items():
             one = resolved(described)
+            for parameter in one.get("parameters", ()):
+                # Release 0.6 lists the one id that it takes.
+                if parameter["name"] == "acknowledge":
+                    del parameter["schema"]
             body = one.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
             mandatory = [each["name"] for each in one.get("parameters", ()) if each["required"]]
             found[f"{method} {path}"] = one | {
