@@ -48,10 +48,12 @@ def view_of(stored, reported=(), owner=None, reports=()):
     return View(Snapshot(files), ring, nodes, present, "")
 
 
-def during_upgrade(units, conditions=(), *, is_virtual=False, **settings):
+def during_upgrade(units, conditions=(), *, is_virtual=False, upgraded=None, **settings):
     """Return a view in which the owner, node 1, has release 0.6, and its standby is upgraded."""
     old = NodeReport("old", services=(Fitness("db", units=units, conditions=conditions),), version="0.6.0")
-    new = NodeReport("new", services=(Fitness("db", units=units),), version=__version__, is_virtual=is_virtual)
+    new = NodeReport(
+        "new", services=(Fitness("db", units=upgraded or units),), version=__version__, is_virtual=is_virtual
+    )
     owner = OwnerRecord(Contender("old", 1), Terms(), state="running")
     return view_of(Definition(Resources(("a.service",)), **settings), owner=owner, reports=(old, new))
 
@@ -80,6 +82,17 @@ def test_health_lists_what_loses_its_takeover_while_the_owner_has_release_0_6_an
         assert shown == [("unfenced:a.service", True), ("unfenced:b.service", False)]
     assert not findings(during_upgrade(units, former, allow=(1,)))
     assert not findings(during_upgrade(units, former, started=False))
+
+
+def test_the_upgraded_node_s_reading_of_a_unit_counts_for_the_owner_too_unless_it_lacks_the_unit():
+    old = (
+        ManagedUnit("helper.service", needs_stop_command=True),
+        ManagedUnit("a.mount"),
+        ManagedUnit("b.mount", disk=True),
+    )
+    new = ManagedUnit("helper.service"), ManagedUnit("a.mount", disk=True), ManagedUnit("b.mount", missing=True)
+    listed = [(nodeids, text.split()[0]) for nodeids, text in findings(during_upgrade(old, upgraded=new))]
+    assert listed == [((1, 2), "a.mount"), ((1,), "b.mount")]
 
 
 def test_work_that_release_0_6_has_found_outside_a_unit_counts_for_that_unit():

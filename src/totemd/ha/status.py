@@ -525,7 +525,7 @@ class View(Cluster):
             reported.append(Condition(NO_GUARD, str(nodeid), _NO_GUARD))
         conditions = shown_conditions(reported, definition.acknowledged, cause)
         if placement.eligibility.is_allowed(nodeid) and report.name:
-            conditions += shown_unfenced(name, definition, report.units, self.machine(nodeid))
+            conditions += shown_unfenced(name, definition, self.units_on(name, nodeid), self.machine(nodeid))
         warnings = tuple(ServiceWarning(one.id, one.text, one.acknowledged) for one in conditions if one.is_warning)
         texts = [one.text for one in warnings if not one.acknowledged]
         has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))

@@ -9,6 +9,7 @@ from totemd.client.versions import version_in
 from totemd.errors import printable
 from totemd.ha.core.model.guards import risk_id, shows_guards
 from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.migrations import as_judged_by
 from totemd.ha.core.model.observation import Observation, combine, maybe_present, maybe_unable
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.core.model.reports import ManagedUnit
@@ -271,7 +272,12 @@ class Cluster:
     def units_on(self, name: str, nodeid: NodeId) -> tuple[ManagedUnit, ...]:
         """Return a service's units as a node has last reported them, however long ago."""
         report = self.snapshot.fitness.get(nodeid, {}).get(name)
-        return report.units if report else ()
+        if report is None:
+            return ()
+        if self.snapshot.reports[nodeid].release > PREVIOUS:
+            return report.units
+        upgraded = (other for other, one in self.snapshot.reports.items() if one.release > PREVIOUS)
+        return as_judged_by((unit for other in upgraded for unit in self.units_on(name, other)), report.units)
 
     def why_unfenced(self, name: str, nodeid: NodeId) -> str:
         """Return which of a service's units prevents an automatic takeover from a node, and the remedy; or ""."""

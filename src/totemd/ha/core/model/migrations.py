@@ -4,7 +4,7 @@ Only confirmed payloads are converted on disk. A write to an owner record would 
 a node itself writes its report. Otherwise `decode` suffices: it ignores unknown keys, and a missing one is the default.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from totemd.ha.core.model import warning_kinds as kinds
@@ -91,6 +91,16 @@ def without_former_warnings(entry: Fitness) -> Fitness:
         use = f"has this warning: {advice[unit.name]}" if unit.name in advice else ""
         units.append(replace(unit, escapes=unit.escapes or unit.name in outside, engine_use=use))
     return replace(entry, units=tuple(units), conditions=tuple(one for one in entry.conditions if one not in former))
+
+
+def as_judged_by(upgraded: Iterable[ManagedUnit], units: Iterable[ManagedUnit]) -> tuple[ManagedUnit, ...]:
+    """Return the units in a report of release 0.6 with what upgraded nodes have read from their own files for them."""
+    judged = {unit.name: unit for unit in upgraded if not unit.missing}
+    result = []
+    for unit in units:
+        newer = judged.get(unit.name, unit)
+        result.append(replace(unit, disk=newer.disk, needs_stop_command=newer.needs_stop_command))
+    return tuple(result)
 
 
 def accepts(acknowledged: Collection[str], unit: ManagedUnit, *, is_fenced: bool) -> bool:
