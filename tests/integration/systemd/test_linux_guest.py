@@ -31,7 +31,7 @@ class LinuxSite(Hypervisors):
     """Hosts whose bridges are connected to each other, and to the client."""
 
     def __init__(self, stack, shared, image):
-        super().__init__(stack, shared, with_kvm=NAMES if qemu.has_kvm_for_linux() else ())
+        super().__init__(stack, shared, with_kvm=NAMES if qemu.has_hardware_kvm() else ())
         self._connection = stack.enter_context(ExitStack())
         switch = stack.enter_context(closing(Bridge("eth1")))
         self._client = stack.enter_context(closing(Namespace(mounts=())))

@@ -47,8 +47,8 @@ def has_kvm() -> bool:
     return accelerator() == "kvm"
 
 
-def has_kvm_for_linux() -> bool:
-    """A KVM without the processor's help, such as PVM, emulates the counting guest, but boots no ordinary kernel."""
+def has_hardware_kvm() -> bool:
+    """A KVM without the processor's help, such as PVM, is slow for the counting guest, and may not boot Linux."""
     return bool(re.search(r"\b(vmx|svm)\b", Path("/proc/cpuinfo").read_text())) and has_kvm()
 
 

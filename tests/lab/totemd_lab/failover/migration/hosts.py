@@ -53,6 +53,8 @@ class GuestHosts(BootedCluster):
 
     def __init__(self, stack: ExitStack, image: Image, *, own_mount: bool) -> None:
         self.own_mount = own_mount
+        # The judges measure pauses, which a slow KVM would stretch.
+        self._accelerator = "kvm" if qemu.has_hardware_kvm() else "tcg"
         self.shared = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-guest-")))
         (self.shared / "vm1.log").touch()
         prepare = _PREPARE if own_mount else f"{_PREPARE}mount --bind /lab/shared {STORAGE}\n"
@@ -69,7 +71,7 @@ class GuestHosts(BootedCluster):
         for node in self.nodes:
             (node.out / "ticks").touch()
             node.add_fuse()
-            if qemu.has_kvm():
+            if self._accelerator == "kvm":
                 node.add_kvm()
             self._join_switch(node)
         self._install_qemu()
@@ -107,12 +109,12 @@ class GuestHosts(BootedCluster):
     def add_guest(self, memory_mib: int, dirty_mib_per_s: float, options: str = "") -> None:
         """Start the service vm1, whose guest fills its memory, and connect to it. `options` are for `service add`."""
         first = NAMES[0]
-        print(f"  the guest's accelerator is {qemu.accelerator()}", flush=True)
+        print(f"  the guest's accelerator is {self._accelerator}", flush=True)
         guest.build_disk(self.shared / "vm1.raw", memory_mib - guest.RESERVED_MIB, dirty_mib_per_s)
         if self.own_mount:
             self.shell(first, f"mount {DEVICE} /mnt && cp /lab/shared/vm1.raw /mnt && umount /mnt")
             options += f" --unit {MOUNT}"
-        self.qemu_command = f"{_COMMAND}  -accel {qemu.accelerator()} {guest.memory_option(memory_mib)}\n"
+        self.qemu_command = f"{_COMMAND}  -accel {self._accelerator} {guest.memory_option(memory_mib)}\n"
         define = "totemctl files wait && totemctl files mkdir -p /guests && cat >/etc/totemd/shared/guests/vm1.qemu"
         self.shell(first, define, f"StateDirectory={STORAGE}\n{self.qemu_command}")
         self.shell(first, f"totemctl service add vm1 {options} --unit {UNIT}")
