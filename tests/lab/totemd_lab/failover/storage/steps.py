@@ -226,6 +226,8 @@ class DiskStep(Step):
                 stack.callback(os.close, os.open(host.path(_LENT), os.O_RDONLY))
                 if is_paused:
                     host.pause()
+                    # Its watchdog would stand still too.
+                    stack.callback(setattr, self.data.watchdogs[owner], "expired", False)
                 self.judge.watch(UNFENCED_S + is_paused * 2 * _WATCHDOG_S)
                 host.pause()
             host.kill()
