@@ -65,6 +65,32 @@ async def test_systemd_reloads_if_it_lacks_the_guard_or_the_stop_order(host, is_
     assert not host.subscriber.rescoped.call_args.args[0].problems
 
 
+async def test_a_scope_lacks_its_guard_until_that_is_on_disk(host):
+    """OWN-45."""
+    obstacle = host_files.guard_path(UNIT).with_name(f".{host_files.DROP_IN}.new")
+    obstacle.mkdir(parents=True)
+    await subscribe(host)
+    assert host.subscriber.rescoped.call_args.args[0].lacks_guard
+    obstacle.rmdir()
+    host.inventory.forget(())
+    await rescan(host)
+    assert not host.subscriber.rescoped.call_args.args[0].lacks_guard
+
+
+async def test_a_guard_on_disk_counts_although_systemd_refuses_to_reload(host):
+    host.is_loaded = True
+    host.inventory.systemd.reload = Mock(side_effect=OSError("/run is full"))
+
+    async def describe(name, _guards):
+        return make_unit(name)
+
+    host.inventory.systemd.describe = describe
+    await subscribe(host)
+    scope = host.subscriber.rescoped.call_args.args[0]
+    assert scope.problems
+    assert not scope.lacks_guard
+
+
 async def test_a_start_waits_for_a_scan_only_if_something_has_changed(host):
     await subscribe(host)
     await rescan(host)
