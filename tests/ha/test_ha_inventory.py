@@ -10,6 +10,7 @@ from unit_models import make_unit
 
 from totemd.ha import host_files
 from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.mounts import holds
 from totemd.ha.runner import inventory as inventory_module
 from totemd.ha.runner.inventory import Inventory
 
@@ -25,6 +26,7 @@ async def host(tmp_path, monkeypatch, nursery):
     monkeypatch.setattr(host_files, "UNITS", tmp_path)
     monkeypatch.setattr(host_files, "CLAIMS", tmp_path / "claims")
     inventory = Inventory(Mock(), pytest.fail)
+    monkeypatch.setattr(holds, "_read_starters", lambda units: {unit: set() for unit in units})
     subscriber = Mock(resources=Resources((UNIT,)), revision=1, started_units=(), is_withheld=False)
     host = SimpleNamespace(inventory=inventory, subscriber=subscriber, is_loaded=False, properties={}, ordered=[])
 
@@ -78,7 +80,7 @@ async def test_a_scope_lacks_its_guard_until_that_is_on_disk(host):
 
 
 async def test_a_guard_on_disk_counts_although_systemd_refuses_to_reload(host):
-    host.is_loaded = True
+    host.inventory._complain = Mock()
     host.inventory.systemd.reload = Mock(side_effect=OSError("/run is full"))
 
     async def describe(name, _guards):
