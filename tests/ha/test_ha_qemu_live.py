@@ -421,6 +421,8 @@ def test_a_change_through_the_monitor_fails_the_copy(hosts, command, cause, stat
 
 
 def test_a_busy_guest_meets_the_time_limit_or_is_throttled(hosts):
+    if not lab_qemu.has_hardware_kvm():
+        hosts.accelerator = "tcg"
     guest.build_disk(hosts.mount / "boot.raw", filled_mib=8, dirty_mib_per_s=40)
     source = hosts.boot()
     with pytest.raises(transfer.TimeLimit, match=r"time limit of 1 s: \d+ MiB were left"):
