@@ -6,7 +6,7 @@ No period may have two runs, in any event. In the events here, each has one comp
 import json
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 
 from totemd_lab import faults
@@ -94,6 +94,21 @@ class Episode:
         self._judge.command(self._witness, f"totemctl node undrain {self._owner}")
         self._expect(may_be_interrupted=False)
 
+    def stop_store_before_due(self) -> None:
+        """The run cannot be committed in time."""
+        self._judge.watch(self._due - 3 - time.time())
+        with faults.units_stopped(self._host, "totemd-files"):
+            self._judge.watch(self._due + 3 - time.time())
+        self._expect(may_be_interrupted=False, nodes=NAMES)
+
+    def kill_runner_during_run(self) -> None:
+        """The next runner takes the run over."""
+        self._wait_for_run()
+        self._cluster.shell(self._owner, "systemctl kill --signal=KILL --kill-who=main totemd-services")
+        self._expect(may_be_interrupted=False, nodes=NAMES)
+        if self._is_named():
+            raise Violation("false alarm", "health names a run that has outlasted its runner")
+
     def _power_off(self, *, may_be_interrupted: bool) -> None:
         with self._judge.excused(self._owner, boots=True), faults.powered_off(self._cluster, self._host):
             self._expect(may_be_interrupted=may_be_interrupted)
@@ -112,9 +127,9 @@ class Episode:
         moments = (time.strftime("%F %T UTC", time.gmtime(self._due + late_s)) for late_s in range(RUN_S))
         return any(moment in json.dumps(failing) for moment in moments)
 
-    def _expect(self, *, may_be_interrupted: bool) -> None:
+    def _expect(self, *, may_be_interrupted: bool, nodes: Sequence[str] = ()) -> None:
         """Require a complete run in this period, or a warning, unless the failover has taken all of the period."""
-        self._judge.wait_running(others(self._owner), ask=self._witness)
+        self._judge.wait_running(nodes or others(self._owner), ask=self._witness)
         is_in_time = time.time() < self._due + PERIOD_S - 2 * RUN_S
         while is_in_time:
             check(self._judge)
@@ -135,6 +150,8 @@ EVENTS: dict[str, Callable[[Episode], None]] = {
         Episode.power_off_during_run,
         Episode.drain_during_run,
         Episode.power_off_before_due,
+        Episode.stop_store_before_due,
+        Episode.kill_runner_during_run,
     )
 }
 
