@@ -33,7 +33,7 @@ def runs_under_kvm(site, node):
 
 
 def test_a_guest_keeps_its_accelerator_until_it_boots(site):
-    site.shell("hake", f"totemctl service add vm1 --unit {UNIT} --allow hake")
+    site.shell("hake", f"totemctl service add vm1 --unit {UNIT} --allow hake --acknowledge unfenced:{UNIT}")
     site.counts_on("hake")
     site.shell("hake", "totemctl service set vm1 --allow hake,ling,tope")
     for target, method in (("ling", "--live"), ("tope", "--save")):
