@@ -22,6 +22,7 @@ from totemd.ha.core.model.observation import CLEAR
 from totemd.ha.core.model.payload_names import PayloadName, parse_valid
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.host_files import ServiceFiles
+from totemd.ha.mounts import holds
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.sources.scheduler import Scheduler
@@ -491,6 +492,29 @@ def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
     host_files.remove_guard(UNIT)
     assert not host_files.LIBVIRT_HOOK.exists()
     assert not list(host_files.UNITS.iterdir())
+
+
+def test_the_payloads_of_a_removed_service_stay_blocked_until_its_holds_go_or_a_service_names_them(host):
+    def refused_guests():
+        hook = host_files.LIBVIRT_HOOK
+        return [name for name in ("mail", "news") if subprocess.run([hook, name, "prepare"], input=b"").returncode]
+
+    for name in ("web", "db", "other"):
+        host.container(name)
+    host.manage(unit_of("manage start"), "libvirt:mail", "libvirt:news", "docker:web")
+    host.manage(unit_of("docker start db", SECOND), "docker:db", service="db")
+    host.program("systemctl", 'case $1 in show) printf "UnitFileState=static\\n\\n" ;; esac')
+    for unit in (UNIT, SECOND):
+        assert len(holds.release([unit])) == 1
+    host_files.hold_path("db", SECOND).unlink()
+    assert (host.skipped_by_docker(), refused_guests()) == ({"web"}, ["mail", "news"])
+
+    host.manage(unit_of("virsh start news", "news.service"), "libvirt:news", service="news")
+    assert refused_guests() == ["mail", "news"]
+    ServiceFiles("news").owner.touch()
+    assert refused_guests() == ["mail"]
+    host_files.hold_path("app", UNIT).unlink()
+    assert refused_guests() == []
 
 
 def test_libvirt_resumes_only_other_guests(host):

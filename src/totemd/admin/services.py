@@ -278,7 +278,7 @@ def _units(view: View, name: str) -> tuple[str, ...]:
 def _unit_advice(name: str, subject: str, units: Sequence[str]) -> list[str]:
     """Say what becomes of units that no service manages any more."""
     return [
-        f"{subject} stay stopped. Those that a node would start by itself stay blocked, also at boot.",
+        f"{subject} stay stopped. Named payloads, and units that a node would start by itself, stay blocked.",
         f"To run them by hand, on one node: {start_by_hand(name, units)}",
     ]
 

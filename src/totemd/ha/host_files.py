@@ -5,7 +5,7 @@
 /etc/systemd/system/totemd-services-shutdown.service.d/UNIT.totemd.conf
                                                     keeps up what the unit starts after, while the host shuts down
 /etc/systemd/system/totemd-gate-JOB                 holds back a timer's job until its run is committed
-/var/lib/totemd-services/supervisors/claims/UNIT    extends the guard to containers and guests (`runner.supervisors`)
+/var/lib/totemd-services/supervisors/claims/UNIT    extends the guard or hold to payloads (`runner.supervisors`)
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
 /run/totemd-services/NAME.resources                 what may be active, and is killed at the deadline
@@ -134,8 +134,12 @@ def start_by_hand(name: str, units: Sequence[str]) -> str:
     return f"rm -f {hold_path(name)}; systemctl start {shlex.join(units)}"
 
 
+def holds_of(unit: str) -> list[Path]:
+    return list(find_paths(guard_path(unit).parent, f"{HOLD_PREFIX}*.conf"))
+
+
 def remove_holds(unit: str) -> None:
-    for file in find_paths(guard_path(unit).parent, f"{HOLD_PREFIX}*"):
+    for file in holds_of(unit):
         file.unlink(missing_ok=True)
 
 
@@ -232,14 +236,15 @@ def bound_mounts(text: str) -> list[str]:
 
 
 def remove_guard(unit: str) -> None:
-    """Delete a unit's drop-in and claims. systemd must reload afterwards."""
+    """Delete a unit's drop-in, and its claims unless it has a hold. systemd must reload afterwards."""
     with SUPERVISOR_LOCK:
         remove_drop_in(_stop_order_path(unit))
         remove_drop_in(guard_path(unit))
         with suppress(OSError):
             (UNITS / gate_of(unit)).unlink()
-        (CLAIMS / unit).unlink(missing_ok=True)
-        if path_exists(CLAIMS) and not any(path_exists(guard_path(other)) for other in os.listdir(CLAIMS)):
+        if not holds_of(unit):
+            (CLAIMS / unit).unlink(missing_ok=True)
+        if path_exists(CLAIMS) and not any(path_exists(guard_path(one)) or holds_of(one) for one in os.listdir(CLAIMS)):
             for path in (LIBVIRT_HOOK, *find_paths(UNITS, f"*.d/{SUPERVISOR_DROP_IN}")):
                 remove_drop_in(path)
 

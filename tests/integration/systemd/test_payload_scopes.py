@@ -113,9 +113,13 @@ def test_a_docker_container_in_another_slice_is_left_to_its_service_too(site):
     assert shut_down(site) == {"mail", "wiki", "blog", "shop"}
 
 
-def test_the_order_ends_with_the_last_service(site):
+def test_the_order_ends_with_the_last_guard_and_hold(site):
     search = "find /etc/systemd/system -name '*.scope.d'"
     assert site.shell("hake", search)
     for name in ("mail", "wiki", "blog", "shop"):
         site.shell("hake", f"totemctl service remove {name}", check=False)
+    site.wait("the guards are gone", lambda: not site.shell("hake", "find /etc/systemd -name zz-totemd-service.conf"))
+    site.shell("hake", "rm /etc/systemd/system/*.d/zz-totemd-hold.*.conf")
+    site.install_units({"last.service": "[Service]\nExecStart=sleep infinity\n"})
+    site.shell("hake", "totemctl service add last --unit last.service && totemctl service remove last")
     site.wait("the drop-ins are gone", lambda: not site.shell("hake", search), 60)

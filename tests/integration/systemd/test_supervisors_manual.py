@@ -235,9 +235,11 @@ def test_a_payload_is_named_without_a_restart_and_its_stop_is_announced(site):
     assert site.judge.now("shop") == before
 
 
-def test_the_guards_end_with_the_last_service(site):
+def test_the_payloads_of_removed_services_are_blocked_until_their_holds_go(site):
     site.for_each("service remove {}", SERVICES)
-    search = "find /etc/systemd /etc/libvirt/hooks -name zz-totemd-supervisor.conf -o -name totemd"
-    site.wait("the files are gone", lambda: not site.shell("ling", search))
+    site.wait("the guards are gone", lambda: not site.shell("ling", "find /etc/systemd -name zz-totemd-service.conf"))
+    assert "zz-totemd-hold" in site.shell("ling", "! virsh start mail 2>&1")
+    assert not site.shell("ling", "systemctl restart docker && docker ps --quiet")
+    site.shell("ling", "rm /etc/systemd/system/*.d/zz-totemd-hold.*.conf")
     site.shell("ling", "virsh start mail && docker start blog && systemctl restart docker")
     site.wait_until_on("ling", ["mail", "blog"])

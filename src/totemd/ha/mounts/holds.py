@@ -2,6 +2,7 @@
 
 A unit that the host would start by itself gets a hold in place of its guard. If that is a mount, so do the units that
 leave its service with it. systemd would otherwise still run fsck on the disk, and the servers in the bare directory.
+A unit with named payloads is always held, because their restart policy or autostart would start them.
 """
 
 import os
@@ -16,6 +17,7 @@ from typing import Final
 from totemd.ha import host_files
 from totemd.ha.mounts import seal, table
 from totemd.host.mounts import unescape
+from totemd.host.paths import path_exists
 
 FSTAB: Final = Path("/etc/fstab")
 QUERY_S: Final = 10.0
@@ -44,7 +46,7 @@ def release(units: Collection[str], shared: Collection[str] = ()) -> list[str]:
     with_mount = {services[unit] for unit in automatic if unit.endswith(".mount")}
     held = defaultdict(list)
     for unit in leaving:
-        if unit in automatic or services[unit] in with_mount:
+        if unit in automatic or services[unit] in with_mount or path_exists(host_files.CLAIMS / unit):
             file = host_files.hold_path(services[unit], unit)
             host_files.update(file, _TEXT.format(file=file), durably=True)
             held[services[unit]].append(unit)

@@ -32,8 +32,14 @@ forbidden() {
     fi
     for file in "$claims"/*; do
         guard=$units/${file##*/}.d/zz-totemd-service.conf
-        [ -e "$guard" ] || continue
-        is_open "$guard" || search -v "$tab" "$file" || exit
+        if [ -e "$guard" ]; then
+            is_open "$guard" && continue
+        else
+            # The unit has left its service. Its payloads stay blocked for as long as it has a hold.
+            set -- "${guard%/*}"/zz-totemd-hold.*.conf
+            [ -e "$1" ] || continue
+        fi
+        search -v "$tab" "$file" || exit
     done
 }
 
@@ -166,6 +172,7 @@ guard_libvirt() {
     refused=$(printf '%s\n' "$names" | search -xF -e "libvirt:$1")
     if [ -n "$refused" ]; then
         echo "$1 belongs to a highly available service that this node does not own; see: totemctl service status" >&2
+        echo "If that service was removed, delete its holds: $units/*.d/zz-totemd-hold.SERVICE.conf" >&2
         return 1
     fi
 }

@@ -96,10 +96,19 @@ def install(claims: Mapping[str, Collection[PayloadName]]) -> None:
         # A claim that passes to another unit must not lapse in between.
         for unit in sorted(claims, key=lambda unit: not claims[unit]):
             _write_claims(unit, claims[unit])
+        _end_held_claims({name for names in claims.values() for name in names})
         for supervisor in supervisors:
             _write(supervisor, _files(supervisor))
     for supervisor in supervisors:
         _load_changes(supervisor)
+
+
+def _end_held_claims(taken: Collection[PayloadName]) -> None:
+    """A unit that has left its service must not block the payloads that a service names again."""
+    for unit, names in _claims_at(stamp(host_files.CLAIMS)).items():
+        rest = [name for name in names if not any(one.covers(name) for one in taken)]
+        if len(rest) < len(names) and not service_of(unit):
+            _write_claims(unit, rest)
 
 
 def _install_script() -> None:

@@ -184,7 +184,7 @@ def advice(use: Use) -> str:
 
 
 def _unclaimed() -> Iterator[str]:
-    claimed = {name for names in guards.read_claims().values() for name in names}
+    claimed = {name for unit, names in guards.read_claims().items() if guards.service_of(unit) for name in names}
     for guest in engines.running():
         if claimed.isdisjoint(guest.names) and guest.names:
             yield str(guest.names[0])
