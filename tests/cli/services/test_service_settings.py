@@ -8,13 +8,13 @@ import pytest
 from markers import slow
 from totemd import __version__
 from totemd.client import blocking, open_files
-from totemd.documents import decode
+from totemd.documents import decode, encode
 from totemd.ha.admin import inquiry
 from totemd.ha.admin.defining import Proposal
 from totemd.ha.admin.operations import Admin
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS, LOGS
-from totemd.ha.settings import DEFAULTS, settings_of
+from totemd.ha.settings import DEFAULTS, settings_of, with_values
 from totemd.limits import CLIENT_ENTRIES_BYTES_MAX
 from totemd.wire.member_records import size_of
 from totemd_lab.loopback import retry_until
@@ -173,6 +173,24 @@ def test_new_units_are_refused_while_a_node_is_absent_unless_its_risk_is_accepte
     assert site.changes(f"{more} --acknowledge no-guard:2")
     assert stored(site).acknowledged == ("no-guard:2",)
     site.ctl("service set web --unit other", 1)
+
+
+@pytest.mark.slow
+def test_new_units_in_a_file_leave_a_service_running_until_each_absent_node_is_accepted(site, tmp_path):
+    """OWN-45."""
+    site.changes(ADD)
+    site.ling.halt()
+    site.tope.halt()
+    edited = tmp_path / "web"
+    edited.write_bytes(encode(with_values(stored(site), {"units": ("nginx.service", "more.service")})))
+    site.ctl(f"files put {DEFINITIONS}/web {edited}")
+    retry_until("it waits", lambda: "keeps its former units" in site.ctl("service status web", None).out)
+    site.ctl("service acknowledge web no-guard:2")
+    assert "`totemctl service acknowledge web no-guard:3`" in site.ctl("service restart web", 1).err
+    assert "keeps its former units" in site.ctl("service status web", None).out
+    site.ctl("service acknowledge web no-guard:3")
+    retry_until("it has restarted", lambda: "former" not in site.ctl("service status web", None).out)
+    site.ctl("service restart web")
 
 
 def test_a_name_that_signals_cannot_tell_from_another_is_refused(site):

@@ -8,10 +8,12 @@ from test_ha_decisions import RunnerWorld
 from totemd import __version__
 from totemd.client.records import Votes
 from totemd.documents import encode
+from totemd.ha.admin.requests import why_pending
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.guards import needs_guards, with_guard_wait
 from totemd.ha.core.model.observation import CLEAR, unable
 from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.warning_kinds import NO_GUARD, OBJECTION
 from totemd.ha.forecast.voters import Replica
 from totemd.ha.status import View
@@ -140,6 +142,8 @@ def test_neither_an_acceptance_nor_a_report_counts_for_a_later_unit(off_from_the
     assert cluster.run() == [1]
     cluster.switch(3, on=False)
     cluster.edit(resources=Resources((A, B)))
+    cluster.nodes[1].state = State.FAILED
+    cluster.run()
     for _ in range(40):
         assert cluster.run(1, 2) == []
         assert "no-guard:3" in cluster.view().state("web")[1]
@@ -148,6 +152,41 @@ def test_neither_an_acceptance_nor_a_report_counts_for_a_later_unit(off_from_the
     assert cluster.run(*LONG) == []
     cluster.change(acknowledged=("no-guard:3",))
     assert len(cluster.run()) == 1
+
+
+@pytest.mark.parametrize("units", [(A, B), (B,)])
+@pytest.mark.parametrize("end", ["return", "acceptance"])
+def test_a_running_service_keeps_its_former_units_until_the_new_ones_can_start(units, end):
+    cluster = World(never_seen=(4,), accepted=["no-guard:4"])
+    assert cluster.run() == [1]
+    owner = cluster.nodes[1]
+    cluster.switch(3, on=False)
+    cluster.edit(resources=Resources(units))
+    cluster.change(acknowledged=("no-guard:4",))
+    assert (cluster.run(*LONG), owner.state, owner.resources.units) == ([], State.RUNNING, (A,))
+    assert cluster.view().state("web") == (
+        State.RUNNING,
+        "it keeps its former units until the other nodes have guarded the new ones",
+    )
+    assert cluster.warnings() == ["no-guard:3"]
+    assert why_pending("web", 0, cluster.view())
+    if end == "return":
+        cluster.switch(3, on=True)
+    else:
+        cluster.change(acknowledged=("no-guard:3", "no-guard:4"))
+    assert (cluster.run(), owner.state, owner.resources.units) == ([1], State.RUNNING, units)
+
+
+@pytest.mark.parametrize("cause", ["taken", "payload"])
+def test_a_former_unit_that_could_run_elsewhere_is_stopped_despite_the_wait(cause):
+    cluster = World()
+    cluster.nodes[1].units = (ManagedUnit(A, escapes=cause == "payload"),)
+    assert cluster.run() == [1]
+    cluster.switch(3, on=False)
+    cluster.edit(resources=Resources((B,)))
+    if cause == "taken":
+        cluster.put(f"{DEFINITIONS}/db", encode(Definition(Resources((A,)), started=False)))
+    assert (cluster.run(*LONG), cluster.nodes[1].state) == ([], State.STOPPED)
 
 
 def test_a_node_that_has_reported_may_go_before_the_first_start():

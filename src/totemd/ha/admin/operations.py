@@ -299,6 +299,10 @@ class Admin:
             if not definition.started:
                 raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` instead")
             check_startable(view, name)
+            placement = view.placement(name)
+            # An owner that keeps its former units has no entry in its report.
+            if view.unguarded(placement) and placement.standing.owner not in placement.sightings.fitness:
+                raise Refused("invalid", f"{name} would not start again while {view.why_held_back(name)}")
             return request(view, name, definition, restarts=True)
 
         return self._settle(name, decide)

@@ -3,7 +3,7 @@
 from totemd.ha.core.lifecycle import blame, promises, waits
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.lifecycle.leaving import Leaving, release
-from totemd.ha.core.lifecycle.readdressing import is_on_record, is_readdressing, keeps_former_addresses, may_readdress
+from totemd.ha.core.lifecycle.readdressing import is_on_record, is_readdressing, keeps_former_parts, may_readdress
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.placing.risks import Proof
 from totemd.ha.core.ports import Purpose, Stop
@@ -77,7 +77,7 @@ class Operation:
         """Return a stop after which the service stays here, unless this has counted one failure too many."""
         context = self._context
         workload = context.workload
-        if context.is_outdated and not (is_readdressing(context) or keeps_former_addresses(context)):
+        if context.is_outdated and not (is_readdressing(context) or keeps_former_parts(context)):
             return Stop(Purpose.ADMINISTRATOR, "its settings have changed")
         if context.requests.wants_restart(context.definition, context.state) and not context.must_continue:
             return Stop(Purpose.RESTART, "an administrator restarted it")

@@ -17,17 +17,25 @@ def is_readdressing(context: Context) -> bool:
     return needs_no_restart(workload.resources, context.definition.resources, (unit.name for unit in workload.units))
 
 
-def keeps_former_addresses(context: Context) -> bool:
-    """Return whether the restart for other addresses is put off, because this host objects to them (OWN-44)."""
-    if not (context.is_outdated and context.state in (State.RUNNING, State.PAUSED) and context.objection):
+def keeps_former_parts(context: Context) -> bool:
+    """Return whether the restart for other parts is put off, because the start could not follow (OWN-44, OWN-45)."""
+    if not (context.is_outdated and context.state in (State.RUNNING, State.PAUSED)):
         return False
     old = context.workload.resources
     new = context.definition.resources
-    # The other nodes no longer guard a unit that has left the definition.
-    if (old.units, old.shared) != (new.units, new.shared):
+    # The other nodes hold a unit that has left the definition, but may have forgotten its payloads.
+    if not set(old.units) <= set(new.units) and any(unit.escapes for unit in context.workload.units):
         return False
-    # Two services that swap their addresses would each wait for the other.
-    return not any(map(context.process.user_of, old.exclusive - new.exclusive))
+    # Two services that swap their parts would each wait for the other.
+    if any(map(context.process.user_of, old.exclusive - new.exclusive)):
+        return False
+    has_same_units = (old.units, old.shared) == (new.units, new.shared)
+    return _awaits_other_guards(context) or (has_same_units and context.objection is not None)
+
+
+def _awaits_other_guards(context: Context) -> bool:
+    """This node guards new units only after the stop of the former ones."""
+    return any(map(context.is_other_node, context.placement.sightings.unguarded(context.nodes)))
 
 
 def _adds(context: Context) -> bool:
@@ -65,9 +73,11 @@ def setup_to_publish(context: Context) -> Setup:
 
 
 def remark(context: Context) -> str:
-    """Say what a running service's new addresses wait for, if anything."""
-    if not (keeps_former_addresses(context) or (is_readdressing(context) and _adds(context))):
+    """Say what a running service's new units or addresses wait for, if anything."""
+    if not (keeps_former_parts(context) or (is_readdressing(context) and _adds(context))):
         return ""
+    if not is_readdressing(context) and _awaits_other_guards(context):
+        return "it keeps its former units until the other nodes have guarded the new ones"
     if objection := _objection(context):
         return f"its new addresses wait, because {objection.text}"
     if not _is_free_elsewhere(context):
