@@ -76,6 +76,8 @@ class Workload:
 
     def set_up(self, site: Site) -> None:
         """Prepare all hosts, and start no copy."""
+        # An earlier workload's hold may block a payload of the same name.
+        site.everywhere("rm -f /etc/systemd/system/*.d/zz-totemd-hold.*")
         for path, text in self.shared_files.items():
             site.shell(NAMES[0], f"totemctl files put {path}", text)
         files = self.files | self.engine.files if self.engine else self.files
