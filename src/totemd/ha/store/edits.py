@@ -5,11 +5,11 @@ Every reader of the history sees the result, and alerts and reports pass it on: 
 """
 
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
-from totemd.documents import InvalidDocument, decode
+from totemd.documents import InvalidDocument
 from totemd.files.core.entry import DIRECTORY, FILE, Names, split
 from totemd.files.core.rights import targets_of
 from totemd.files.core.steps import Put, Remove, Rename, SetRights, Step
@@ -20,12 +20,12 @@ from totemd.ha.core.model.definitions import Definition, Policy, validate_name
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
 from totemd.ha.core.model.urls import HIDDEN, without_url_paths
 from totemd.ha.settings import BLANK, BY_KEY, Kind, settings_of
+from totemd.ha.store.put_back import decoded
 from totemd.ids import NodeId
 from totemd.naming import node_name
 from totemd.ownership.migration import Manner
 from totemd.ownership.rules import OwnerRecord
 
-T = TypeVar("T")
 NodeNames: TypeAlias = Mapping[NodeId, str]
 
 _ROOT: Final = split(ROOT)
@@ -107,13 +107,6 @@ def _documents_at(tree: Tree, place: Names, counterpart: Names) -> Iterator[Name
             yield from map(tree.names_of, tree.children(found))
 
 
-def _decoded(kind: Callable[..., T], data: bytes | None) -> T | None:
-    try:
-        return decode(kind, data) if data else None
-    except InvalidDocument:
-        return None
-
-
 def _is_name(name: str) -> bool:
     with suppress(InvalidDocument):
         validate_name(name)
@@ -128,8 +121,8 @@ def _of_document(place: Names, before: bytes | None, after: bytes | None, nodes:
     elif place[:-1] == _DEFINITIONS and _is_name(name):
         yield from _of_definition(name, before, after, nodes)
     elif place[:-1] == _OWNERS and _is_name(name):
-        old = _decoded(OwnerRecord, before)
-        new = _decoded(OwnerRecord, after)
+        old = decoded(OwnerRecord, before)
+        new = decoded(OwnerRecord, after)
         if old and new and old.owner.instance and not new.owner.instance:
             nodeid = old.owner.nodeid
             yield _edit("takeover", f"take over {name} from {_label(nodeid, nodes)}", service=name, nodeid=nodeid)
@@ -144,8 +137,8 @@ def _label(nodeid: NodeId, nodes: NodeNames) -> str:
 
 
 def _of_policy(before: bytes | None, after: bytes | None, nodes: NodeNames) -> Iterator[Edit]:
-    old = _decoded(Policy, before) or Policy()
-    new = _decoded(Policy, after)
+    old = decoded(Policy, before) or Policy()
+    new = decoded(Policy, after)
     if new is None and after:
         yield _edit("write", f"write an invalid {POLICY}", path=POLICY)
         return
@@ -161,8 +154,8 @@ def _of_policy(before: bytes | None, after: bytes | None, nodes: NodeNames) -> I
 
 
 def _of_definition(name: str, before: bytes | None, after: bytes | None, nodes: NodeNames) -> Iterator[Edit]:
-    old = _decoded(Definition, before)
-    new = _decoded(Definition, after)
+    old = decoded(Definition, before)
+    new = decoded(Definition, after)
     if after is None:
         yield _edit("remove", f"remove {name}", service=name)
     elif new is None:

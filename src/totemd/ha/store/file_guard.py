@@ -12,7 +12,6 @@ import json
 from collections.abc import Sequence
 from typing import Final
 
-from totemd.documents import InvalidDocument, decode
 from totemd.files.core.entry import DIRECTORY, Entry, Names, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.rights import targets_of
@@ -149,7 +148,7 @@ def _is_due(tree: Tree, step: Put | Remove, names: Names, *, is_token: bool) -> 
     held = _held(found)
     if isinstance(step, Remove):
         return held is None
-    new = _record(step.data)
+    new = put_back.decoded(OwnerRecord, step.data)
     if new is None or new.previous != step.if_version or step.lock or _exposes(step.rights.owner, step.rights.mode):
         return False
     if held is None:
@@ -160,21 +159,14 @@ def _is_due(tree: Tree, step: Put | Remove, names: Names, *, is_token: bool) -> 
 
 def _is_bequest(step: Put) -> bool:
     """Return whether `step` creates a record as a restore or 0.6's `service apply` does. It lets nobody run."""
-    new = _record(step.data)
+    new = put_back.decoded(OwnerRecord, step.data)
     if new is None or step.if_version != 0 or step.lock or _exposes(step.rights.owner, step.rights.mode):
         return False
     return new == new.bequeathed(new.reason)
 
 
-def _record(data: bytes) -> OwnerRecord | None:
-    try:
-        return decode(OwnerRecord, data)
-    except InvalidDocument:
-        return None
-
-
 def _held(entry: Entry | None) -> OwnerRecord | None:
-    found = entry and _record(entry.data)
+    found = entry and put_back.decoded(OwnerRecord, entry.data)
     return found if found and found.owner.instance else None
 
 

@@ -86,9 +86,9 @@ def content_for(tree: Tree, version: int, place: Names, data: bytes) -> bytes:
         copy = decode(Definition, data)
     except InvalidDocument:
         return data
-    current = _stored(tree, Definition, f"{DEFINITIONS}/{name}")
-    owner = _stored(tree, OwnerRecord, f"{OWNERS}/{name}")
-    policy = _stored(tree, Policy, POLICY) or Policy()
+    current = stored(tree, Definition, f"{DEFINITIONS}/{name}")
+    owner = stored(tree, OwnerRecord, f"{OWNERS}/{name}")
+    policy = stored(tree, Policy, POLICY) or Policy()
     harmless = without_commands(copy, current, owner, policy)
     harmless = replace(harmless, revision=_revision(version, copy, current, owner))
     harmless = with_guard_wait(current, harmless, owner)
@@ -130,9 +130,14 @@ def corrections(
                 yield Put("/" + "/".join(place), content)
 
 
-def _stored(tree: Tree, kind: Callable[..., T], path: str) -> T | None:
+def stored(tree: Tree, kind: Callable[..., T], path: str) -> T | None:
+    """Return the document at a path, unless it is missing or invalid."""
     entry = tree.find(path)
+    return decoded(kind, entry.data if entry else None)
+
+
+def decoded(kind: Callable[..., T], data: bytes | None) -> T | None:
     try:
-        return decode(kind, entry.data) if entry else None
+        return decode(kind, data) if data else None
     except InvalidDocument:
         return None

@@ -11,6 +11,7 @@ from totemd.files.core.steps import MakeDirectory, Put, Step
 from totemd.files.core.tree import Tree
 from totemd.ha.core.model.definitions import Definition, Policy
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY, ROOT
+from totemd.ha.store.put_back import stored
 from totemd.limits import REMOVED_NODES_MAX, SERVICES_MAX
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import replace
@@ -57,13 +58,6 @@ def _steers(tree: Tree, step: Put) -> bool:
         return False
     old, new = decode(Definition, found.data), decode(Definition, step.data)
     restarts = new.restart != old.restart
-    requested = old.requested(old, _recorded_request(tree, name), new.target, restarts=restarts, manner=new.manner)
+    owner = stored(tree, OwnerRecord, f"{OWNERS}/{name}")
+    requested = old.requested(old, owner.request if owner else 0, new.target, restarts=restarts, manner=new.manner)
     return old.started and not old.maintenance and step.data == encode(requested)
-
-
-def _recorded_request(tree: Tree, name: str) -> int:
-    found = tree.find(f"{OWNERS}/{name}")
-    try:
-        return decode(OwnerRecord, found.data).request if found else 0
-    except InvalidDocument:
-        return 0
