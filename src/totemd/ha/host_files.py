@@ -98,15 +98,15 @@ def update(path: Path, text: str, *, durably: bool = False, executable: bool = F
     if executable:
         new.chmod(0o755)
     if durably:
-        _sync(new)
+        sync(new)
     new.replace(path)
     if durably:
-        _sync(path.parent)
-        _sync(path.parent.parent)
+        sync(path.parent)
+        sync(path.parent.parent)
     return True
 
 
-def _sync(path: Path) -> None:
+def sync(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)

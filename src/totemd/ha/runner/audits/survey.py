@@ -159,7 +159,7 @@ def _addresses(resources: Resources) -> list[tuple[str, int]]:
 
 
 @lru_cache(2 * SERVICES_MAX)
-def _checked(url: str) -> tuple[str, int]:
+def check_target(url: str) -> tuple[str, int]:
     """Return the host and port of a URL check."""
     parts = urlsplit(url)
     host = parts.hostname or ""
@@ -177,7 +177,7 @@ def _own_listeners(
         inodes[services[unit]].update(reachability.socket_inodes(sorted(cgroup_processes(cgroup))[:EXAMINED_MAX]))
     own, ephemeral = {}, reachability.ephemeral_ports()
     for name, held in inodes.items():
-        _, checked = _checked(running[name].resources.check)
+        _, checked = check_target(running[name].resources.check)
         found = {
             (port, ip) for ip, port, inode in sockets if inode in held and (port == checked or port not in ephemeral)
         }
@@ -202,7 +202,7 @@ def taken_ports(subject: Subject, sockets: Collection[tuple[str, int, int]]) -> 
 
 def client_ports(subject: Subject, ip: str, version: int) -> Sequence[int]:
     """Return the ports of a floating address of which at least one should be open. Firewalls often close the rest."""
-    host, checked = _checked(subject.resources.check)
+    host, checked = check_target(subject.resources.check)
     if host == ip:
         return [checked]
     ports = {one.port for one in subject.listeners if one.address in (ip, _ANY[version]) and 0 < one.port < 1 << 16}

@@ -4,10 +4,8 @@ import os
 import socket
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
 from ipaddress import ip_address, ip_interface
 from typing import Final
-from urllib.parse import urlsplit
 
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Resources
@@ -15,6 +13,7 @@ from totemd.ha.core.model.warning_kinds import NOT_LISTENING, UNVERIFIED
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.audits import reachability
 from totemd.ha.runner.audits.reachability import Bound
+from totemd.ha.runner.audits.survey import check_target
 from totemd.ha.runner.sources.source import HostSource, Watched
 from totemd.host.address_monitor import LOOPBACK_INDEX
 from totemd.host.clock import clock
@@ -27,7 +26,7 @@ CONFIRM_S: Final = 9.0
 """How long a finding must hold. A program may open its ports one by one, or close them for a reload."""
 NAMED_MAX: Final = 4
 DOCKER: Final = "docker.service"
-WEB_PORTS: Final = {"http": 80, "https": 443}
+WEB_PORTS: Final = (80, 443)
 
 
 @record
@@ -77,15 +76,6 @@ def _is_for_replies(bound: Bound, ephemeral: range) -> bool:
     return bound.protocol == socket.IPPROTO_UDP and bound.port in ephemeral
 
 
-def _checked(url: str) -> tuple[str, int]:
-    """Return the address and port that a check asks, as far as its URL has them."""
-    parts = urlsplit(url)
-    port = parts.port or WEB_PORTS.get(parts.scheme, 0)
-    with suppress(ValueError):
-        return str(ip_address(parts.hostname or "")), port
-    return "", port
-
-
 def _are_all_open(sockets: Collection[Bound], ip: str) -> bool:
     ports = {(bound.protocol, bound.port) for bound in sockets}
     open_ports = {(bound.protocol, bound.port) for bound in sockets if _receives(bound, ip)}
@@ -94,7 +84,8 @@ def _are_all_open(sockets: Collection[Bound], ip: str) -> bool:
 
 def _proof(ip: str, server: Server, sight: Sight, servers: Collection[Bound]) -> tuple[Bound, ...] | None:
     """Return the sockets that are enough to show that an address is served, whatever others there are."""
-    checked_ip, checked_port = _checked(server.resources.check)
+    url = server.resources.check
+    checked_ip, checked_port = check_target(url) if url else ("", 0)
     if checked_ip == ip:
         return ()
     for bound in servers:
@@ -128,7 +119,7 @@ def _doubt(ip: str, sight: Sight, servers: Collection[Bound], served: Collection
         return "apart from a UDP port that may be for replies"
     if any(ip_address(other).version == ip_address(ip).version for other in served):
         return "which may be meant, as on a router"
-    if any(bound.port in WEB_PORTS.values() and _receives(bound, ip) for bound in servers):
+    if any(bound.port in WEB_PORTS and _receives(bound, ip) for bound in servers):
         return "which a web server on this host may forward to"
     return ""
 

@@ -16,6 +16,7 @@ from typing import BinaryIO, Final
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.host_files import sync
 from totemd.ha.runner.guests.qemu import hardware
 from totemd.ha.runner.guests.qemu.drives import Drive, Source, differences, is_url, marked
 from totemd.ha.runner.guests.qemu.open_files import identify
@@ -107,14 +108,6 @@ def drop_cache(path: str) -> None:
             drop_cached_pages(file.fileno())
 
 
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 class StateFile:
     """The state of one run of the guest `name`. Its methods raise OSError."""
 
@@ -165,17 +158,17 @@ class StateFile:
             file.flush()
             os.fsync(file.fileno())
         # The run's record names this state even if `publish` fails.
-        _sync(self.path.parent)
+        sync(self.path.parent)
 
     def publish(self) -> None:
         """Make the sealed state usable. QEMU must have ended."""
         self._partial.rename(self.path)
-        _sync(self.path.parent)
+        sync(self.path.parent)
 
     def take_from(self, previous: "StateFile") -> None:
         """Make the previous run's state this run's temporary file."""
         previous.path.rename(self._partial)
-        _sync(self.path.parent)
+        sync(self.path.parent)
 
     def undo_interrupted(self, qemu: Qemu) -> None:
         """Let the guest continue if a save has paused it, and was then killed."""
