@@ -446,15 +446,7 @@ class RunnerProcess:
             # The asker waits until the node's report says the same.
             guests.wake()
             units = replace(units, warnings=units.warnings + warnings, qemu_version=guests.qemu_version)
-            found = await guests.obstacles(name)
-            units = replace(
-                units,
-                why_not_live=found.why_not_live,
-                why_not_saved=found.why_not_saved,
-                why_not_now=found.why_not_now,
-                why_it_stays=found.why_it_stays,
-                barriers=found.barriers,
-            )
+            units = await guests.with_obstacles(name, units)
         else:
             units = replace(units, warnings=units.warnings + await review.guest_clashes(name, definition, units))
         answer = replace(

@@ -14,11 +14,12 @@ from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition
+from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.observation import Observation
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests.qemu import complaints, jobs, orders, receiver_unit, reception, runtime, sharing, trial
-from totemd.ha.runner.guests.qemu.attended import PASSED_TRIAL_S, SEVERAL, TRIALS, AttendedGuest, Obstacles
+from totemd.ha.runner.guests.qemu.attended import PASSED_TRIAL_S, SEVERAL, TRIALS, AttendedGuest
 from totemd.ha.runner.guests.qemu.diskless import Immovable, Unforeseen
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.runtime import Report
@@ -152,17 +153,18 @@ class Attendant(ServiceSource):
 
     # Live migration
 
-    async def obstacles(self, name: str) -> Obstacles:
-        """Return what is in the way of a move of the service `name` from this node, or to it."""
-        found = Obstacles(SEVERAL if len(self.units) > 1 else "")
+    async def with_obstacles(self, name: str, found: Assessment) -> Assessment:
+        """Add what is in the way of a move of the service `name` from this node, or to it."""
+        found = replace(found, why_not_live=SEVERAL if len(self.units) > 1 else "")
         for guest in self.units.values():
             more = await guest.obstacles(name, self._service(), self._provided)
-            found = Obstacles(
-                found.why_not_live or more.why_not_live,
-                found.why_not_saved or more.why_not_saved,
-                found.why_not_now or more.why_not_now,
-                found.why_it_stays or more.why_it_stays,
-                found.barriers + more.barriers,
+            found = replace(
+                found,
+                why_not_live=found.why_not_live or more.why_not_live,
+                why_not_saved=found.why_not_saved or more.why_not_saved,
+                why_not_now=found.why_not_now or more.why_not_now,
+                why_it_stays=found.why_it_stays or more.why_it_stays,
+                barriers=found.barriers + more.barriers,
             )
         return found
 

@@ -16,7 +16,7 @@ from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.core.model.inquiries import Barrier
+from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.warning_kinds import DIVERTED, MISSING, PAUSED_GUEST, UNSTARTABLE
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
 from totemd.ha.runner.guests import definition
@@ -73,17 +73,6 @@ TRIALS: Final = trio.Semaphore(1)
 class _Result:
     conditions: tuple[Condition, ...] = ()
     qemu_version: tuple[int, ...] = ()
-
-
-@record
-class Obstacles:
-    """What a move would meet. The fields are those of `Assessment`."""
-
-    why_not_live: str = ""
-    why_not_saved: str = ""
-    why_not_now: str = ""
-    why_it_stays: str = ""
-    barriers: tuple[Barrier, ...] = ()
 
 
 def _other_members() -> Iterator[NodeId]:
@@ -168,32 +157,32 @@ class AttendedGuest:
             qemu.silence_s = _ANSWER_S
             yield qemu
 
-    async def obstacles(self, name: str, service: Definition, provided: trial.Provided) -> Obstacles:
+    async def obstacles(self, name: str, service: Definition, provided: trial.Provided) -> Assessment:
         try:
             return await in_thread(
                 self._obstacles, name, service, provided, abandon_on_cancel=True, limiter=self._thread
             )
         except BlockingIOError:
             # The guest is starting or moving. The next move finds out for itself.
-            return Obstacles()
+            return Assessment()
         except (OperatorError, OSError, TotemdClientError) as error:
-            return Obstacles(str(error))
+            return Assessment(why_not_live=str(error))
 
-    def _obstacles(self, name: str, service: Definition, provided: trial.Provided) -> Obstacles:
+    def _obstacles(self, name: str, service: Definition, provided: trial.Provided) -> Assessment:
         if not path_exists(self.directory):
             receiver_unit.read_inherited(self.name)
             if not self.has_receiver:
                 reception.admit(self._published() or settings.read(self.name, wait_s=0), service, provided)
-            return Obstacles()
+            return Assessment()
         mover, guest, found = self._own_obstacles(name, provided)
         if cause := mobility.why_it_stays(guest) or mobility.diversion(self.name, guest.note):
-            return Obstacles(why_it_stays=cause)
+            return Assessment(why_it_stays=cause)
         with custody.hold(guest.images) as held:
             barriers = [mover.barrier(guest, held, target) for target in _other_members()]
         why_not_saved = found.why_not_saved or mobility.lack_of_room(guest)
         return replace(found, why_not_saved=why_not_saved, barriers=tuple(filter(None, barriers)))
 
-    def _own_obstacles(self, name: str, provided: trial.Provided) -> tuple[Migrator, running.Running, Obstacles]:
+    def _own_obstacles(self, name: str, provided: trial.Provided) -> tuple[Migrator, running.Running, Assessment]:
         with self._connected(patience_s=_MONITOR_S) as qemu, files_at(None, "guest", _ANSWER_S) as files:
             guest = running.describe(qemu, self.directory)
             mover = Migrator(self.name, self.directory, files, name)
@@ -202,7 +191,8 @@ class AttendedGuest:
             if not why_not_live:
                 why_not_live = diskless.obstacle(blueprint.resolved(guest.settings), provided, diskless.describe(qemu))
             why_not_saved = mobility.why_not_saved(self.name, guest) or unrecorded
-        return mover, guest, Obstacles(why_not_live, why_not_saved, jobs.obstacle(guest.jobs))
+        job = jobs.obstacle(guest.jobs)
+        return mover, guest, Assessment(why_not_live=why_not_live, why_not_saved=why_not_saved, why_not_now=job)
 
     async def recall_failure(self, nodeid: NodeId) -> None:
         """Update `failure`."""
