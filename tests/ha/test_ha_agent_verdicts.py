@@ -173,7 +173,7 @@ def test_neither_a_hang_nor_a_missing_mount_is_excused(agent, tmp_path):
     assert ocf.observe("a", True, DISK).activity is Activity.UNKNOWN
     agent.statuses = {}
     agent.is_mounted = False
-    assert "not mounted" in ocf.observe("a", True, DISK).veto
+    assert "not mounted" in ocf.observe("a", True, DISK).bar.text
 
 
 def test_a_failing_probe_leads_to_one_stop_and_no_fencing(agent):
@@ -195,7 +195,7 @@ def test_a_pid_file_that_outlasts_the_stop_holds_up_no_node(agent):
     seen = observe()
     assert seen.is_absent
     assert seen.obstacle
-    assert not seen.veto
+    assert not seen.bar
 
 
 @pytest.mark.parametrize("statuses", [{"probe": 6}, {"probe": 1}])
@@ -231,7 +231,7 @@ def test_a_blind_start_does_not_forget_a_running_resource(agent):
 
 def test_a_resource_that_is_wrongly_rejected_still_starts_and_recovers(agent):
     agent.statuses = {"validate-all": 2}
-    assert not observe().veto
+    assert not observe().bar
     # As after a crash, the probe before the stop finds nothing.
     agent.statuses["probe"] = 7
     ocf.run("a", set)
@@ -365,7 +365,7 @@ def test_a_complaint_that_may_pass_leaves_a_last_resort(agent, precursors):
     agent.reason = "no file /etc/link"
     seen = ocf.observe("a", True, precursors)
     assert seen.ability is Ability.UNKNOWN
-    assert not seen.veto
+    assert not seen.bar
 
 
 @pytest.mark.parametrize("start", [0, 1, 6])

@@ -237,7 +237,7 @@ def test_a_host_without_the_resource_or_with_version_9_cannot_run_it(tools):
 
 def test_a_standby_is_promoted_only_while_it_is_current(tools, ledger, poll):
     tools.become(STANDBY)
-    assert "yet to be confirmed" in poll(0).veto
+    assert "yet to be confirmed" in poll(0).bar.text
     peer_records(ledger, alone=False)
     assert poll(1) == CLEAR
     tools.become(CUT_OFF)
@@ -245,7 +245,7 @@ def test_a_standby_is_promoted_only_while_it_is_current(tools, ledger, poll):
         commands.main("fence-peer", tools.name)
     peer_records(ledger, alone=True)
     seen = poll(2)
-    assert "only the disk of peer is current" in seen.veto
+    assert "only the disk of peer is current" in seen.bar.text
     assert "no connection" in seen.warnings[-1].text
     with pytest.raises(OperatorError, match="only the disk of peer"):
         commands.main("start", tools.name)
@@ -265,7 +265,7 @@ def test_a_disk_that_was_outdated_does_not_become_current_beside_a_diskless_peer
     states = STANDBY, CUT_OFF.replace("UpToDate", "Outdated"), "Connected Secondary/Secondary UpToDate/Diskless r"
     for state in (*states, CUT_OFF):
         tools.become(state)
-        assert bool(poll(0).veto) == (state != STANDBY)
+        assert bool(poll(0).bar) == (state != STANDBY)
 
 
 @pytest.mark.parametrize("lasted_s", [30, 30.5])
@@ -273,8 +273,8 @@ def test_a_connection_without_data_counts_only_once_it_has_lasted(tools, ledger,
     peer_records(ledger, alone=False)
     for now, state in [(1, STANDBY), (9, CUT_OFF), (10, STANDBY), (11, STANDBY), (39.5, STANDBY)]:
         tools.become(state, received=0)
-        assert poll(now).veto
-    assert not poll(10 + lasted_s).veto
+        assert poll(now).bar
+    assert not poll(10 + lasted_s).bar
 
 
 def test_a_dropped_standby_may_return_after_its_pause(tools, poll):
@@ -325,9 +325,9 @@ def test_the_record_is_renewed_in_each_epoch_and_void_after_a_recovery(tools, le
     assert ledger.read()[0] == stored
     assert ledger.read()[1] > version
     tools.become(CUT_OFF)
-    assert not poll(2).veto
+    assert not poll(2).bar
     store.version = epochs.beyond_lost(store.version, 0)
-    assert "may be outdated" in poll(3).veto
+    assert "may be outdated" in poll(3).bar.text
 
 
 def kinds(findings):
@@ -364,7 +364,7 @@ def test_differences_stay_through_a_move_until_the_owner_is_told_to_keep_its_dis
     verify(tools, STANDBY)
     for now in (0, 30, 60):
         assert kinds(poll(now)) == {"differences"}
-        assert not poll(now).veto
+        assert not poll(now).bar
     for state, refusal in [
         (STANDBY, "does not run here"),
         (IN_SYNC.replace("Connected", "VerifyS"), "has not ended"),
@@ -450,7 +450,7 @@ def test_a_resync_that_nobody_chose_is_reported_until_it_is_accepted(tools, stor
 def test_a_primary_whose_fencing_is_turned_off_records_that_it_is_alone(tools, ledger, poll):
     poll(0)
     tools.disk = ""
-    assert "runs without" in poll(watch.EXAMINE_S).veto
+    assert "runs without" in poll(watch.EXAMINE_S).bar.text
     assert ledger.read()[0].alone
     commands.main("stop", tools.name)
     poll(watch.EXAMINE_S)
@@ -574,7 +574,7 @@ def test_the_watch_keeps_the_last_record_while_the_store_fails(tools, store, led
     peer_records(ledger, alone=True)
     poll(0)
     store.faults = fail
-    assert "only the disk of peer" in poll(1).veto
+    assert "only the disk of peer" in poll(1).bar.text
 
 
 def test_a_record_counts_as_missing_if_it_is_invalid_but_outlasts_a_recovery_if_its_host_was_ahead(store, ledger):
@@ -596,17 +596,17 @@ def test_a_host_whose_tools_fail_is_not_ready_and_repairs_nothing(tools, poll, s
     poll(0)
     tools.become("StandAlone Primary/Unknown UpToDate/Outdated r")
     tools.outputs[subcommand] = output
-    assert poll(1).veto
-    assert poll(100).veto
+    assert poll(1).bar
+    assert poll(100).bar
     assert not tools.changes
 
 
 def test_an_unreadable_file_neither_gives_up_the_peers_disk_nor_hides_unsafe_settings(tools, ledger, poll):
     tools.outputs["dump-xml"] = None
-    assert "a scripted failure" in poll(0).veto
+    assert "a scripted failure" in poll(0).bar.text
     assert not ledger.read()[0].alone
     tools.net += "\nallow-two-primaries;"
-    assert "set `net { allow-two-primaries no; }`" in poll(1).veto
+    assert "set `net { allow-two-primaries no; }`" in poll(1).bar.text
     assert ledger.read()[0].alone
 
 
@@ -664,9 +664,9 @@ def test_a_look_is_repeated_while_the_state_changes_under_it(tools, monkeypatch,
 def test_a_resource_that_was_down_is_neither_unbroken_nor_mirrored(tools, poll, state):
     poll(0)
     resource.PROC.unlink()
-    assert "is not up" in poll(1).veto
+    assert "is not up" in poll(1).bar.text
     tools.become(state)
-    assert poll(2).veto
+    assert poll(2).bar
     assert tools.changes == ([] if state == CUT_OFF else ["disconnect --force"])
 
 
@@ -762,7 +762,7 @@ def test_a_resource_is_brought_up_only_after_a_boot_without_its_address(tools, p
     """[DRBD-11]"""
     tools.unit = f"ExecMainStatus={status}\nActiveState={state}\n"
     resource.PROC.unlink()
-    assert "is not up" in poll(0).veto
+    assert "is not up" in poll(0).bar.text
     assert not tools.changes
     poll(20)
     tools.become(APART.replace("Primary", "Secondary"))
@@ -786,7 +786,7 @@ def test_a_write_that_the_standby_rejects_just_before_a_demotion_is_not_taken_fo
         tools.become("Connected Secondary/Secondary UpToDate/UpToDate r", marked=4)
     else:
         tools.become("Connected Secondary/Secondary UpToDate/Failed r", marked=4)
-    assert not poll(2).veto
+    assert not poll(2).bar
     assert ledger.read()[0].alone
 
 
@@ -794,7 +794,7 @@ def test_a_standby_that_returns_with_marks_is_not_promoted(tools, ledger, poll):
     peer_records(ledger, alone=False)
     for state in ("Connected Secondary/Secondary UpToDate/UpToDate r", CUT_OFF):
         tools.become(state, marked=4)
-        assert "may be outdated" in poll(0).veto
+        assert "may be outdated" in poll(0).bar.text
 
 
 def test_differences_reach_health_and_are_noted_once(tools):
@@ -852,7 +852,7 @@ def test_pings_must_find_a_dead_link_within_25_seconds(tools, key, most):
 def test_a_detached_disk_has_no_unsafe_options(tools, poll):
     shown = tools.run(("drbdsetup", "show", "all"), 0).output
     tools.outputs["show"] = shown.replace("meta-disk\tinternal;", "").replace(DISK, "")
-    assert not poll(0).veto
+    assert not poll(0).bar
 
 
 @pytest.mark.parametrize(
@@ -876,7 +876,7 @@ def test_this_hosts_innermost_option_in_the_file_counts(tools, poll, place, opti
         "peer": ("</host>", f'</host><host name="{ME}x"><volume>{section}</volume></host>'),
     }[place]
     tools.outputs["dump-xml"] = tools.run(("drbdadm", "dump-xml", "all"), 0).output.replace(old, new)
-    problem = poll(0).veto
+    problem = poll(0).bar.text
     assert correction in problem
     assert bool(problem) == bool(correction)
 
@@ -884,7 +884,7 @@ def test_this_hosts_innermost_option_in_the_file_counts(tools, poll, place, opti
 def test_the_advice_has_the_programs_path_if_the_kernel_would_not_find_it(tools, poll, tmp_path, monkeypatch):
     monkeypatch.setattr(settings, "HANDLER_PATH", str(tmp_path / "none"))
     monkeypatch.setattr(settings, "sys", SimpleNamespace(executable=str(tmp_path / "python")))
-    assert '/totemd-services drbd fence-peer";' in poll(0).veto
+    assert '/totemd-services drbd fence-peer";' in poll(0).bar.text
 
 
 # The watch
@@ -944,7 +944,8 @@ def test_a_service_is_told_of_each_change_within_a_second_and_only_once(tools, s
 
     async def expect(problem, failure=""):
         await trio.sleep(1.01)
-        assert (watching.seen.veto, watching.failure, watching.changes) == (problem, failure, 1)
+        bar = watching.seen.bar
+        assert (bar.text if bar else "", watching.failure, watching.changes) == (problem, failure, 1)
         await trio.sleep(2)
         assert watching.changes == 1
         watching.changes = 0

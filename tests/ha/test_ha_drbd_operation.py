@@ -111,13 +111,14 @@ def test_a_disk_stays_current_over_a_restart_of_the_runner_but_not_while_no_serv
     peer_records(Ledger(tools.name), alone=False)
     tools.become(STANDBY)
     service, findings = added(tools)
-    assert not findings.veto
+    assert not findings.bar
     if is_removed:
         service.follow(())
     service._poll([])
     # A disk that was outdated meanwhile, and has met a diskless peer, looks the same.
     tools.become(CUT_OFF)
-    assert ("may be outdated" in added(tools)[1].veto) == is_removed
+    bar = added(tools)[1].bar
+    assert (bar is not None and "may be outdated" in bar.text) == is_removed
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
@@ -130,7 +131,7 @@ def test_neither_a_new_service_nor_a_restored_cluster_promotes_a_disk_that_was_c
     else:
         peer_records(Ledger(tools.name), alone=True)
     reason = "waits to be compared" if is_restored else "only the disk of peer"
-    assert reason in added(tools)[1].veto
+    assert reason in added(tools)[1].bar.text
     with pytest.raises(OperatorError, match=reason):
         commands.main("start", tools.name)
     assert not tools.changes
@@ -198,7 +199,7 @@ def test_after_a_restore_compared_disks_wait_for_the_administrator(tools, monkey
     restore_service(tools)
     tools.become(CUT_OFF)
     watching = watch.ResourceWatch(tools.name, print)
-    assert "waits to be compared" in watching.poll(0).veto
+    assert "waits to be compared" in watching.poll(0).bar.text
     tools.become(state)
     with monkeypatch.context() as patch:
         patch.setattr("totemd.ha.storage.drbd.ledger.may_span_recovery", lambda *_: True)
@@ -219,7 +220,7 @@ def test_a_first_service_starts_on_disks_with_earlier_resyncs(tools, state):
     tools.become(state)
     bitmap = 0x50 if state == COPYING else 0
     tools.outputs["get-gi"] = "".join(f"{uuid:016X}:" for uuid in (0xA0, bitmap, 0x70, 0xB0))
-    assert not watch.ResourceWatch(tools.name, print).poll(0).veto
+    assert not watch.ResourceWatch(tools.name, print).poll(0).bar
 
 
 def test_a_restore_advises_to_connect_a_disk_that_waits_for_its_peer(tools):

@@ -117,7 +117,7 @@ def test_a_service_learns_its_problem_before_it_reports(tools, ledger):
 
     tools.become("SyncTarget Secondary/Primary Inconsistent/UpToDate r")
     watching = trio.run(examine)
-    assert "Inconsistent" in watching.seen.veto
+    assert "Inconsistent" in watching.seen.bar.text
     assert "resynchronizing" in watching.seen.warnings[0].text
     assert not watching.failure
 

@@ -52,7 +52,7 @@ async def test_a_result_that_is_not_renewed_becomes_unknown(autojump_clock, stan
     assert await standby.after(PROBE_VALID_S - 2, fault) == last
     seen = await standby.after(2, fault)
     assert seen != last
-    assert seen.veto
+    assert seen.bar
     assert seen.suggests_copy == last.suggests_copy
     assert await standby.after(2 * PROBE_VALID_S, CLEAR) == CLEAR
 

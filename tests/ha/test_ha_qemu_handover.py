@@ -166,7 +166,7 @@ class Nodes(World):
         with stream:
             stream.sendall(qemu.memory)
         qemu.state = "postmigrate"
-        return transfer.Sent(0.0, 1)
+        return 0.0
 
     def _receive(self, qemu, stream, key):
         with stream:

@@ -123,7 +123,7 @@ class Hosts:
 
     def copy(self, source, limits=LIMITS, report=lambda _: None):
         receiver, plan = self.receiver(source)
-        self.sent = transfer.send(source, connect(receiver), KEY, limits, report)
+        self.paused_at = transfer.send(source, connect(receiver), KEY, limits, report)
         assert transfer.has_arrived(receiver, 10)
         return receiver, plan
 
@@ -432,8 +432,8 @@ def test_a_busy_guest_meets_the_time_limit_or_is_throttled(hosts):
     hosts.move(source, transfer.Limits(90, 20 * MIB), reports.append)
     assert reports[-1].throttle_percent
     assert reports[-1].is_switching
-    assert began_at < hosts.sent.paused_at < time.monotonic()
-    assert hosts.sent.copied_bytes / (time.monotonic() - began_at) < 22 * MIB
+    assert began_at < hosts.paused_at < time.monotonic()
+    assert reports[-1].copied_bytes / (time.monotonic() - began_at) < 22 * MIB
 
 
 def test_an_emulation_that_loses_writes_is_refused_with_advice_that_works(hosts):

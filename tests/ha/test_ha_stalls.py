@@ -332,7 +332,7 @@ async def test_the_stop_on_a_stalled_disk_is_a_kill(host, nursery, autojump_cloc
     if stops_first:
         workload.stop(Purpose.MOVE)
     await trio.sleep(17)
-    assert workload.observation.veto == workload.observation.warnings[0].text == OWN
+    assert workload.observation.bar.text == workload.observation.warnings[0].text == OWN
     assert workload._observer.stalls.resources == {"r0"}
     assert not facilities.kill.called
 

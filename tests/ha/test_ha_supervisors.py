@@ -486,7 +486,7 @@ def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
     host_files.remove_guard("web.service")
     assert is_refused("mail", "prepare")
     host.write("var/lib/libvirt/qemu/save/mail.save", "")
-    assert "virsh managedsave-remove mail" in trio.run(supervised.observe).veto
+    assert "virsh managedsave-remove mail" in trio.run(supervised.observe).bar.text
     host_files.guard_path(UNIT).unlink()
     assert not is_refused("mail", "prepare")
     host_files.remove_guard(UNIT)

@@ -19,6 +19,7 @@ from totemd.ha.core.model.migrations import with_named_mounts
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
 from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.settings import settings_of
 from totemd.ha.status import Overview, ServiceStatus, View
 from totemd.ownership.rules import AUTOMATIC, UNFENCED, Contender, OwnerRecord, Terms
 from totemd.record import replace
@@ -168,13 +169,13 @@ def test_a_command_stores_the_disks_and_ends_the_stored_mode_unfenced(monkeypatc
     monkeypatch.setattr(Access, "write", write)
     monkeypatch.setattr(defining, "assessed", lambda *_: dict.fromkeys((1, 2), ANSWERS[1]))
     admin = Admin(None, None)
-    admin.add("db", TWO_DISKS)
+    admin.define(defining.Proposal("db", settings_of(TWO_DISKS)))
     assert (stored.disks_to_fence, stored.terms.mode) == (("a.mount", "b.mount"), AUTOMATIC)
 
     stored = before = replace(stored, terms=replace(stored.terms, mode=UNFENCED))
-    admin.add("db", TWO_DISKS)
+    admin.define(defining.Proposal("db", settings_of(TWO_DISKS)))
     assert stored == before
-    admin.add("db", replace(TWO_DISKS, prefer=(1,)), replaces=True)
+    admin.define(defining.Proposal("db", settings_of(replace(TWO_DISKS, prefer=(1,))), replaces=True))
     assert (stored.disks_to_fence, stored.terms.mode) == (("a.mount", "b.mount"), AUTOMATIC)
 
 

@@ -11,8 +11,8 @@ import pytest
 from service_site import running_site
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
+from totemd.ha.admin.defining import Proposal
 from totemd.ha.admin.operations import Admin
-from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
 from totemd.ha.status import STATES
 from totemd_lab.loopback import retry_until
@@ -225,7 +225,7 @@ def test_of_concurrent_adds_with_one_unit_only_one_succeeds(site):
         host = site.hosts[number % 3]
         with blocking.connect(host.node.socket) as daemon, open_files(host.store.socket) as files:
             try:
-                return Admin(daemon, files).add(f"s{number}", Definition(Resources(("a.service",)))).changed
+                return Admin(daemon, files).define(Proposal(f"s{number}", {"units": ("a.service",)})).changed
             except Refused as error:
                 return error.code
 

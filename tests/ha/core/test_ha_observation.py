@@ -72,7 +72,7 @@ def test_the_worst_part_decides(ranking):
     for better, worse in combinations(ranking, 2):
         for whole in (combine(better, worse), combine(worse, better)):
             assert replace(whole, conditions=()) == replace(worse, conditions=())
-            assert (whole.ability, whole.obstacle, whole.veto) == (worse.ability, worse.obstacle, worse.veto)
+            assert (whole.ability, whole.obstacle, whole.bar) == (worse.ability, worse.obstacle, worse.bar)
         assert decode(Observation, encode(worse)) == worse
 
 

@@ -54,7 +54,6 @@ from totemd.ha.core.model.warning_kinds import (
 from totemd.ha.core.placing.balance import is_movable, rebalance
 from totemd.ha.core.placing.layout import Destination
 from totemd.ha.forecast.results import Event, Fate, Forecast
-from totemd.ha.settings import settings_of
 from totemd.ha.status import (
     Overview,
     View,
@@ -253,10 +252,6 @@ class Admin:
         for _ in names:
             if not self._access.write(decide):
                 break
-
-    def add(self, name: str, settings: Definition, *, replaces: bool = False) -> Operation:
-        """Call `define` with all settings of a definition."""
-        return self.define(Proposal(name, settings_of(settings), replaces=replaces))
 
     def start(self, name: str) -> Operation:
         """Start a stopped or suspended service, and reset its failure counts on all nodes."""

@@ -313,7 +313,7 @@ class SimulatedWorkload:
 
     def start(self, token: int) -> None:
         assert self.state is State.STOPPED or self._units.token in (0, UNMANAGED, token), "the stop was not verified"
-        assert not self.observation.veto, "the node cannot tell whether it has a copy"
+        assert not self.observation.bar, "the node cannot tell whether it has a copy"
         assert self.check_result == "", "the followed check has not passed"
         self.state, self.abandoned = State.STARTING, False
         self._starts += 1

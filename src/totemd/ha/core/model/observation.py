@@ -100,12 +100,6 @@ class Observation:
             return Condition(UNOBSERVED, "", self.evidence, Effect.BARS, is_certain=False)
         return None
 
-    @property
-    def veto(self) -> str:
-        """The sentence for `bar`; empty without one."""
-        bar = self.bar
-        return bar.text if bar else ""
-
 
 CLEAR: Final = Observation()
 """Nothing is active, and nothing is amiss."""

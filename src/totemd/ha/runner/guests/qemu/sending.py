@@ -72,7 +72,7 @@ class Handover:
             raise Unforeseen(f"{place} cannot be reached ({error}); check the target's firewall") from None
         limits = transfer.Limits(service.migration_timeout_s, service.migration_bandwidth_mbit * 1_000_000 // 8)
         prepared_at = time.monotonic()
-        paused_at = transfer.send(qemu, stream, key, limits, report).paused_at
+        paused_at = transfer.send(qemu, stream, key, limits, report)
         self._durations = Durations(prepared_at - self._began_at, max(0.0, paused_at - prepared_at))
         return paused_at
 

@@ -74,15 +74,6 @@ class Progress:
     """Whether the guest is paused for the last pages."""
 
 
-@record
-class Sent:
-    """A copy that the receiver has either loaded or rejected. Only `has_arrived` tells which."""
-
-    paused_at: float
-    """By time.monotonic(). For a guest that was not running, when the copy began."""
-    copied_bytes: int
-
-
 def obstacle(qemu: Qemu) -> str:
     """Return why QEMU cannot copy the memory of this guest while it runs, or ""."""
     # QEMU marks such an image as it opens it, and the image would no longer match the memory's record of it.
@@ -138,9 +129,10 @@ def has_arrived(qemu: Qemu, wait_s: float = 0) -> bool:
 
 def send(
     qemu: Qemu, connection: socket.socket, key: bytes, limits: Limits, report: Callable[[Progress], object]
-) -> Sent:
+) -> float:
     """Copy the memory, and close `connection`. On return the guest is paused, and its disks are flushed.
 
+    Return when it was paused, by time.monotonic(); for a guest that was not running, when the copy began.
     The receiver may have rejected the memory: unless it confirms, the caller must let the guest continue.
     A block job raises Busy.
     `report` may raise to cancel. After any exception a guest that was running runs on, so the receiver is outdated.
@@ -152,7 +144,7 @@ def send(
         jobs.refuse(jobs.read(qemu))
         layout = diskless.describe(qemu)
         try:
-            sent = _Copy(qemu, connection, limits, report).run(key, is_running=was_running)
+            paused_at = _Copy(qemu, connection, limits, report).run(key, is_running=was_running)
             if diskless.describe(qemu) != layout:
                 raise QemuError("its drives have changed during the copy")
         except BaseException:
@@ -164,7 +156,7 @@ def send(
                 if was_running and qemu.status() == "postmigrate":
                     qemu.unpause()
             raise
-    return sent
+    return paused_at
 
 
 def abort(qemu: Qemu) -> None:
@@ -247,7 +239,7 @@ class _Copy:
         """The id of the unanswered query-migrate, if any."""
         self._has_ended = False
 
-    def run(self, key: bytes, *, is_running: bool) -> Sent:
+    def run(self, key: bytes, *, is_running: bool) -> float:
         parameters = _add_key(self._qemu, key, "client") | _THROTTLE
         # A paused QEMU cannot try again after a failure in the last phase, so that is kept short.
         parameters["downtime-limit"] = LAST_PAGES_MS if is_running else 1
@@ -271,7 +263,7 @@ class _Copy:
             raise Broken(f"the copy has failed: {result.get('error-desc', 'QEMU gives no reason')}")
         _wait_for_run_state(self._qemu)
         self._wait_for_receiver()
-        return Sent(self._paused_at, result["ram"]["transferred"])
+        return self._paused_at
 
     def _wait_for_receiver(self) -> None:
         """QEMU is done once the kernel has the last pages. The receiver hangs up when it has read them, or exits."""
