@@ -876,7 +876,7 @@ def test_this_hosts_innermost_option_in_the_file_counts(tools, poll, place, opti
         "peer": ("</host>", f'</host><host name="{ME}x"><volume>{section}</volume></host>'),
     }[place]
     tools.outputs["dump-xml"] = tools.run(("drbdadm", "dump-xml", "all"), 0).output.replace(old, new)
-    problem = poll(0).bar.text
+    problem = poll(0).obstacle
     assert correction in problem
     assert bool(problem) == bool(correction)
 
