@@ -122,16 +122,18 @@ def test_the_state_that_programs_keep_beside_the_guests_is_not_recorded():
 
 
 @pytest.mark.parametrize("rest", [f"/health?password={SECRET}", f"/hooks/{SECRET}", f"?{SECRET}"])
-def test_the_event_of_a_failed_check_has_no_secret_either(monkeypatch, rest):
+def test_the_event_of_a_failed_check_has_no_secret_either(monkeypatch, tmp_path, rest):
     sent = []
 
     async def call(request):
         sent.append(request.arguments["text"])
 
     async def fail():
-        async with trio.open_nursery() as tasks:
-            notes.Notes(tasks).add("service_failed", f"the check of http://db:81{rest} failed", "web")
+        waiting = notes.Notes()
+        waiting.add("service_failed", f"the check of http://db:81{rest} failed", "web")
+        await waiting.send()
 
+    monkeypatch.setattr(notes.host_files, "UNSENT_NOTES", tmp_path / "unsent-notes")
     daemon = SimpleNamespace(call=call)
     monkeypatch.setattr(notes, "open_client", lambda name: nullcontext(daemon))
     trio.run(fail)

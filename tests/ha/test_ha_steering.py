@@ -20,7 +20,7 @@ from totemd.record import replace
 PATH = f"{DEFINITIONS}/web"
 WEB = Definition(Resources(("a.service",)), request=5, started_since=2, disks_to_fence=("a.mount",))
 # A default value would not be encoded.
-WEB = replace(WEB, fencing="none", memory_mib=64, payloads=("docker:a",), discarded_runs=("a",))
+WEB = replace(WEB, fencing="none", memory_mib=64, payloads=("docker:a",), discarded_runs=("a",), guards_since=1)
 WEB = replace(WEB, migration_network="10.0.0.0/8", migration_bandwidth_mbit=5, migration_timeout_s=77.0)
 WEB = replace(WEB, supervision=replace(WEB.supervision, fixed_startup=True, stall_timeout_s=77.0))
 MOVED = replace(WEB, request=6, target=2, manner=Manner.LIVE)
