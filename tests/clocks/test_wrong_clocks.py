@@ -31,7 +31,7 @@ from totemd.files.store.database import OLD_S, Database
 from totemd.files.store.tables.redating import ClockPeriods, Redating
 from totemd.files.store.unwritten import Unwritten
 from totemd.ha.agents import ocf
-from totemd.ha.runner.supervisors import commands
+from totemd.ha.runner.supervisors import state_files
 from totemd.host import resources
 from totemd.ipc.native.events import history_map
 from totemd.managed.join.issued_tickets import ALL, IssuedTicket, Tickets
@@ -799,9 +799,9 @@ def test_resources_keep_the_order_of_their_starts_when_the_clock_goes_back(tmp_p
 
 @pytest.mark.parametrize("age_s", [-YEAR_S, 0, YEAR_S])
 def test_only_a_file_that_has_just_changed_is_read_again(tmp_path, monkeypatch, age_s):
-    monkeypatch.setattr(commands, "time", SimpleNamespace(time=lambda: tmp_path.stat().st_ctime + age_s))
-    before = commands.stamp(tmp_path)
-    assert (commands.stamp(tmp_path) == before) == bool(age_s)
+    monkeypatch.setattr(state_files, "time", SimpleNamespace(time=lambda: tmp_path.stat().st_ctime + age_s))
+    before = state_files.stamp(tmp_path)
+    assert (state_files.stamp(tmp_path) == before) == bool(age_s)
 
 
 @pytest.mark.trio

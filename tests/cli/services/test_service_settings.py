@@ -167,7 +167,7 @@ def test_new_units_are_refused_while_a_node_is_absent_unless_its_risk_is_accepte
     for line in ("service add db --unit db --allow hake", f"{more} --force", f"{more} --acknowledge no-guard:3"):
         assert "add --acknowledge no-guard:2" in site.ctl(line, 1).err
     assert "add --acknowledge no-guard:2" in site.ctl("service rename web www", 1).err
-    assert "KIND:SUBJECT" in site.ctl(f"{more} --acknowledge ling", 1).err
+    assert "the id of a warning" in site.ctl(f"{more} --acknowledge ling", 1).err
     assert stored(site) == before
     assert site.changes("service set web --allow hake,ling")
     assert site.changes(f"{more} --acknowledge no-guard:2")
