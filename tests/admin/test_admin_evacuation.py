@@ -17,7 +17,7 @@ def test_the_drain_ends_or_the_user_is_told(monkeypatch, error, failures):
     view = Mock(present={"tope": 3}, snapshot=Mock(definitions={}), ring=Mock(nodeid=1, quorate=True))
     view.snapshot.policy = Policy()
     view.owned_by.return_value = ["web"]
-    view.service.return_value.has_guests = False
+    view.service.return_value = Mock(has_guests=False, timers=())
 
     def sleep(_):
         clock[0] += 1

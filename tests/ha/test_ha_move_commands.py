@@ -16,8 +16,9 @@ from totemd.ha.admin import access, operations
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model.definitions import Definition, Policy, Resources
 from totemd.ha.core.model.inquiries import Assessment, Barrier
-from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
-from totemd.ha.core.model.reports import Caveat, NodeReport
+from totemd.ha.core.model.job_runs import JobRecord, JobRecords, Run
+from totemd.ha.core.model.paths import DEFINITIONS, JOBS, NODES, OWNERS, POLICY
+from totemd.ha.core.model.reports import Caveat, ManagedUnit, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
 from totemd.ha.forecast.voters import Replica
@@ -249,6 +250,58 @@ def test_a_patient_wait_ends_only_once_the_copy_stands_still(admin, files, monke
     with pytest.raises(Refused, match=r"not finished .* MiB left at 80 Mbit/s.*30 %"):
         admin.wait(change, 5, is_patient=is_patient)
     assert clock.now == waited_s
+
+
+@pytest.fixture
+def ends_job(files, monkeypatch):
+    """Return a function that sets the results which the job's record shows after a move has waited for 100 s."""
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    results = []
+
+    def record(result):
+        old = JobRecord(NAME, "b.service").with_run(Run(1, "interrupted", nodeid=1, ticket="old"))
+        removed = JobRecord(NAME, "c.service", ("c.timer",)).with_run(Run(1, "running", nodeid=1))
+        new = JobRecord(NAME, "a.service", ("a.timer",)).with_run(Run(2, result, nodeid=1, ticket="new"))
+        files.contents[JOBS] = clock.now + 1, encode(JobRecords((old, removed, new)))
+
+    def pause(*_):
+        clock.now += 1
+        path = f"{OWNERS}/{NAME}"
+        files.edit(OwnerRecord, path, awaits_job=clock.now < 100)
+        if clock.now >= 100:
+            record(results.pop(0))
+        if not results:
+            view = files.view()
+            owner = replace(view.held(NAME).owner, nodeid=2, instance=view.snapshot.reports[2].instance)
+            files.edit(OwnerRecord, path, owner=owner, request=view.snapshot.definitions[NAME].request)
+
+    files.edit(Definition, DEFINITION, resources=Resources(("a.timer",)))
+    for nodeid in (1, 2):
+        files.reports(nodeid, units=(ManagedUnit("a.timer"),))
+    record("running")
+    monkeypatch.setattr(operations, "time", clock)
+    monkeypatch.setattr(operations, "pause", pause)
+    return results.extend
+
+
+@pytest.mark.parametrize("results", [["success"], ["running"], ["interrupted"], ["interrupted", "success"]])
+def test_a_drain_fails_if_it_has_interrupted_a_job(admin, ends_job, results):
+    ends_job(results)
+    session = SimpleNamespace(services=admin, warnings=[], progress=lambda _: None, warn=print, is_patient=True)
+    if results == ["success"]:
+        assert services.drain_node.function(session, "n1").changed
+    else:
+        with pytest.raises(Refused, match=f"^the move of {NAME} has interrupted a.service,.*\nall moves"):
+            services.drain_node.function(session, "n1")
+
+
+def test_a_node_that_leaves_the_cluster_waits_for_its_job(admin, files, ends_job):
+    ends_job(["interrupted"])
+    warnings = []
+    session = SimpleNamespace(progress=lambda _: None, warn=warnings.append)
+    with ExitStack() as until:
+        assert not evacuation._drain(session, admin, files.view(), 1, 60, until).owned_by(1)
+    assert f"the move of {NAME} has interrupted a.service, and that run is not repeated" in warnings
 
 
 @pytest.mark.parametrize("is_forecast", [False, True])

@@ -14,7 +14,7 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.errors import printable
 from totemd.ha.admin import order, own_shell
 from totemd.ha.admin.defining import Proposal
-from totemd.ha.admin.moves import PlannedMove, outcomes
+from totemd.ha.admin.moves import PlannedMove, interruptions, outcomes
 from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.admin.requests import find_service
@@ -92,12 +92,20 @@ def _finish(
 ) -> ServiceChange:
     """Wait up to `wait_s` for the nodes to carry out `change`, or call `wait`. `warnings` gets the state afterwards."""
     admin = session.services
+    affected = tuple(affected)
+    interrupted: set[str] = set()
+
+    def pending(view: View) -> str:
+        # A later run that succeeds clears the record.
+        interrupted.update(interruptions(before, view, affected) if before else ())
+        return change.pending(view)
+
     warn_of_fallbacks(session, change)
     try:
         if wait_s and wait:
             view = wait()
         elif wait_s:
-            view = admin.wait(change, wait_s, session.progress, is_patient=session.is_patient)
+            view = admin.wait(replace(change, pending=pending), wait_s, session.progress, is_patient=session.is_patient)
         else:
             view = admin.view()
     except TotemdClientError as error:
@@ -106,9 +114,11 @@ def _finish(
         # Other errors would tell the caller that nothing was changed.
         text = f"the change was saved, but it is not known whether the nodes have carried it out: {error}"
         raise Refused("open", text) from None
-    affected = tuple(affected)
     for text in (*warnings(view), *waiting_warnings(view, affected)):
         session.warn(text)
+    if interrupted:
+        advice = "all moves are complete; read the log of each such job, and run it by hand if it has not finished"
+        raise Refused("failed", "\n".join([*sorted(interrupted), advice]))
     moved = tuple(outcomes(before, view, affected)) if before else ()
     return ServiceChange(
         change.changed,

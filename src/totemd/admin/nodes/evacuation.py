@@ -13,7 +13,7 @@ from totemd.admin.services import warn_of_fallbacks
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import own_shell
-from totemd.ha.admin.moves import outcomes
+from totemd.ha.admin.moves import interruptions, outcomes
 from totemd.ha.admin.operations import Admin
 from totemd.ha.status import View
 from totemd.ids import NodeId
@@ -123,11 +123,13 @@ def _drain(
         until.callback(_try_undrain, admin, nodeid)
     elif is_new_drain:
         until.callback(_undrain, session, admin, nodeid, view.label(nodeid))
-    if not any(view.service(name).has_guests for name in view.owned_by(nodeid)):
+    if not any(one.has_guests or one.timers for one in map(view.service, view.owned_by(nodeid))):
         return admin.wait(draining, timeout_s)
     after = admin.wait(draining, timeout_s, Progress(session.progress).update, is_patient=True)
     for text in outcomes(view, after, view.owned_by(nodeid)):
         session.progress(text)
+    for text in interruptions(view, after, view.owned_by(nodeid)):
+        session.warn(text)
     return after
 
 

@@ -1,6 +1,6 @@
 """Says how services would move, and how their guests have moved. No IO."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import StrEnum
 from shlex import quote
 from typing import Final
@@ -9,6 +9,7 @@ from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.core.guests.departure import has_guests, why_not_live
 from totemd.ha.core.model.inquiries import Assessment, Barrier
+from totemd.ha.core.model.job_runs import INTERRUPTED, RUNNING
 from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
 from totemd.ha.core.placing.layout import Destination
 from totemd.ha.status import View
@@ -195,6 +196,19 @@ def under_way(view: View, source: NodeId) -> dict[str, Migration]:
     """Return the live moves from a node, or from all if `source` is 0, by service."""
     migrations = {name: view.migration(name) for name in view.names}
     return {name: move for name, move in migrations.items() if move.is_under_way and source in (0, move.source)}
+
+
+def interruptions(before: View, after: View, names: Collection[str]) -> Iterator[str]:
+    """Yield a sentence for each job of these services whose run was interrupted between the two views."""
+    known = {one.failure.ticket for one in before.snapshot.jobs.jobs}
+    for one in after.snapshot.jobs.jobs:
+        if one.service not in names or one.service not in after.names:
+            continue
+        # The status shows it before the next owner has recorded it.
+        timers = after.service(one.service).timers if one.last.result == RUNNING else ()
+        is_left_behind = any(timer.job == one.job and timer.result == INTERRUPTED for timer in timers)
+        if is_left_behind or (one.failure.result == INTERRUPTED and one.failure.ticket not in known):
+            yield f"the move of {one.service} has interrupted {printable(one.job)}, and that run is not repeated"
 
 
 def outcomes(before: View, after: View, names: Iterable[str]) -> Iterator[str]:
