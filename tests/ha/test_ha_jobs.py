@@ -1,5 +1,6 @@
 """Two hosts with a model of systemd run two timers' jobs, through the real gates, records and rules."""
 
+import re
 from contextlib import asynccontextmanager
 from itertools import count
 from math import inf
@@ -7,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from unit_models import make_unit
+from unit_models import describer, make_unit
 
 from totemd.documents import decode, encode
 from totemd.errors import OperatorError
@@ -17,8 +18,9 @@ from totemd.ha.core.model.job_runs import JobRecords, Stamp
 from totemd.ha.core.model.paths import DEFINITIONS, JOBS
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import is_momentary
+from totemd.ha.runner import inventory
 from totemd.ha.runner.activation import jobs
-from totemd.ha.runner.scope import Member, Role, Scope
+from totemd.ha.runner.scope import Member, Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import UnitState
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -62,6 +64,9 @@ class Job:
         self.ticket = 0
         self.is_queued = False
         self.scope = trio.CancelScope()
+        self.step = dict(NEVER_RAN)
+        """What systemd shows of a command that the job wants, without an order between them."""
+        self.is_step_queued = False
 
     def start_timer(self):
         self.timer, self.elapse_us = "waiting", next_period_us((), now_us())
@@ -73,6 +78,7 @@ class Job:
     def start(self):
         if self.host.is_owner:
             self.is_queued, self.ticket = True, self.ticket or next(_tickets)
+            self.is_step_queued = bool(self.host.world.step_s)
             self.host.wake()
         else:
             self.finish()
@@ -84,8 +90,22 @@ class Job:
             self.start_timer()
         self.host.wake()
 
-    async def run(self):
+    async def run_step(self):
+        self.host.world.steps.append((self.host.nodeid, int(trio.current_time())))
+        self.step = NEVER_RAN | {"ActiveState": "activating", "InactiveExitTimestamp": now_us()}
+        await trio.sleep(self.host.world.step_s)
+        self.step |= {"ActiveState": "inactive", "Result": self.host.world.step_result}
+        self.is_step_queued = False
+        self.host.wake()
+
+    def end_gate(self):
         self.ticket = 0
+        if self.is_step_queued and self.host.is_owner:
+            self.host.world.tasks.start_soon(self.run_step)
+
+    async def run(self):
+        await trio.sleep(self.host.world.signal_s)
+        self.end_gate()
         self.shown["ConditionTimestamp"] = now_us()
         if not self.host.is_owner:
             self.finish()
@@ -132,7 +152,10 @@ class Host:
         self.jobs = jobs.Jobs("web", self.nodeid, self, self.shared, lambda: None)
         scope = Scope()
         for name in NAMES:
-            job = make_unit(f"{name}.service", Requires=[host_files.gate_of(f"{name}.service")])
+            step = make_unit(f"{name}.step.service", Type="oneshot", TimeoutStartUSec=3600 * S)
+            job = make_unit(f"{name}.service", Requires=[host_files.gate_of(f"{name}.service")], Wants=[step.name])
+            if self.world.step_s:
+                scope.members[step.name] = Member(step, "")
             scope.members[job.name] = Member(job, "")
             scope.members[f"{name}.timer"] = Member(make_unit(f"{name}.timer", Triggers=[job.name]), "", Role.WORKER)
         self.jobs.follow(scope)
@@ -186,8 +209,10 @@ class Host:
     def _unit(self, name):
         return self.units[name.removeprefix(host_files.GATE_PREFIX).partition(".")[0]]
 
-    def watch(self, _name, changed):
-        return UnitState(changed)
+    def watch(self, name, changed):
+        state = UnitState(changed)
+        state.active = "inactive" if ".step." in name else "unknown"
+        return state
 
     async def refresh(self, names):
         return {name: "activating" if self._unit(name).ticket else "inactive" for name in names}
@@ -197,6 +222,8 @@ class Host:
 
     async def properties(self, name):
         unit = self._unit(name)
+        if ".step." in name:
+            return unit.step | {"Job": (int(unit.is_step_queued), "/")}
         if name.endswith(".service"):
             return unit.shown | {"Job": (int(unit.is_queued), "/")}
         return {
@@ -219,15 +246,19 @@ class Host:
         self._unit(name).start()
 
     def stop(self, name):
-        self._unit(name).ticket = 0
-        self._unit(name).finish()
+        if ".step." in name:
+            self._unit(name).is_step_queued = False
+        else:
+            self._unit(name).end_gate()
+            self._unit(name).finish()
 
 
 class World:
     is_upgraded = True
     loses_replies = refuses_starts = False
     write_s = 0.1
-    status = 0
+    status = signal_s = step_s = 0
+    step_result = "success"
     persistent = ("b",)
 
     def __init__(self, tasks):
@@ -235,6 +266,7 @@ class World:
         self.definition = Definition(Resources(("a.timer", "b.timer")), request=1, started_since=1)
         self.files = {f"{DEFINITIONS}/web": (1, encode(self.definition))}
         self.runs = {name: [] for name in NAMES}
+        self.steps = []
         self.history = []
         self.hosts = [Host(self, 1), Host(self, 2)]
 
@@ -332,8 +364,40 @@ async def test_a_run_waits_for_the_store(cluster, autojump_clock):
 
 
 @pytest.mark.trio
+async def test_a_gate_that_is_slow_to_end_gets_one_signal(cluster, autojump_clock):
+    async with cluster(signal_s=2) as (world, one, _):
+        await until(21)
+        one.wake()
+        await until(30)
+        assert world.ran((1, 22))
+
+
+@pytest.mark.trio
+async def test_a_proposal_is_not_written_over_a_record_that_has_changed_since(cluster, autojump_clock):
+    async with cluster() as (world, _, two):
+        await until(10)
+        old = two.shared.record("web", "a.service", ["a.timer"])
+        await until(30)
+        before = world.stored
+        two.shared.propose(old, replace(old, since=7))
+        await until(35)
+        assert world.stored == before
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("step_result", ["success", "timeout"])
+async def test_a_run_lasts_as_long_as_its_steps_and_fails_with_them(cluster, autojump_clock, step_result):
+    async with cluster(step_s=10, step_result=step_result) as (world, one, _):
+        await until(28)
+        assert one.jobs.running == (3600, "b.service")
+        await until(32)
+        assert [record.last.result for record in world.stored.jobs] == [step_result] * 2
+        assert one.jobs.running is None
+
+
+@pytest.mark.trio
 async def test_a_timer_that_fires_for_a_served_moment_starts_nothing(cluster, autojump_clock):
-    async with cluster() as (world, one, two):
+    async with cluster(step_s=1) as (world, one, two):
         await until(26)
         await one.release()
         two.take()
@@ -343,6 +407,7 @@ async def test_a_timer_that_fires_for_a_served_moment_starts_nothing(cluster, au
             unit.fire()
         await until(42)
         assert world.ran((1, 20), (2, 40))
+        assert world.steps == [(1, 20)] * 2 + [(2, 40)] * 2
 
 
 @pytest.mark.trio
@@ -495,6 +560,37 @@ async def test_a_missed_run_that_systemd_refuses_to_start_is_a_failure(cluster, 
 )
 def test_the_result_that_systemd_shows(shown, job_failure, result):
     assert jobs.last_run(NEVER_RAN | {"InactiveExitTimestamp": 5} | shown, job_failure, 1).result == result
+
+
+@pytest.mark.parametrize(("active", "sub"), [("active", "active"), ("inactive", "dead")])
+def test_a_target_that_was_reached_has_succeeded(active, sub):
+    shown = {key: value for key, value in NEVER_RAN.items() if key.endswith("Timestamp")}
+    shown |= {"ActiveState": active, "SubState": sub, "InactiveExitTimestamp": 5}
+    assert jobs.last_run(shown, "", 1).result == "success"
+
+
+def test_a_timers_job_has_a_gate_and_what_only_it_pulls_in_waits_for_that():
+    edges = [("a.timer", "Triggers", "a.target"), ("b.timer", "Triggers", "b.service")]
+    edges += [("c.timer", "Triggers", "c.service"), ("app.service", "Requires", "c.service")]
+    edges += [("a.target", "Wants", "a1.service"), ("a1.service", "Requires", "a2.service")]
+    edges += [("app.service", "Wants", "b.service"), ("app.service", "Wants", "common.service")]
+    edges += [("a.target", "Wants", "common.service")]
+
+    async def describe(name):
+        unit = await describer(edges)(name)
+        unit.enabled = name == "a1.service"
+        return unit
+
+    listed = ("app.service", "a.timer", "b.timer", "c.timer")
+    scope = trio.run(resolve, [Request("web", Resources(listed))], describe)["web"]
+    assert scope.start_order == list(listed)
+    guards = dict(inventory._guards_for("web", scope, waits_for_mount=False))
+    assert {unit: lines for unit in guards if (lines := re.findall(r".*=totemd-gate-.*", guards[unit].text))} == {
+        "a.target": ["Requires=totemd-gate-a.target.service", "After=totemd-gate-a.target.service"],
+        "a1.service": ["After=totemd-gate-a.target.service"],
+        "a2.service": ["After=totemd-gate-a.target.service"],
+        "b.service": ["Requires=totemd-gate-b.service", "After=totemd-gate-b.service"],
+    }
 
 
 ANALYSIS = """\

@@ -145,7 +145,7 @@ def remove_holds(unit: str) -> None:
 
 def gate_of(job: str) -> str:
     """Return the name of the unit that holds back a timer's job. It is no instance of a template."""
-    return GATE_PREFIX + job.replace("@", r"\x40")
+    return GATE_PREFIX + job.replace("@", r"\x40") + ("" if job.endswith(".service") else ".service")
 
 
 def _gate_text(name: str) -> str:

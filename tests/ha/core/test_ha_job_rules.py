@@ -92,7 +92,7 @@ def test_a_run_whose_dependency_fails_has_failed_once():
         (replace(HERE, last=Run(101, "skipped")), "skipped"),
         (replace(HERE, last=Run(101, "signal")), "signal"),
         (replace(HERE, is_owner=False, last=Run(101, "success")), "success"),
-        (replace(HERE, is_owner=False, last=Run(101, "skipped")), "postponed"),
+        (replace(HERE, is_owner=False, last=Run(101, "skipped")), "interrupted"),
         (replace(HERE, is_owner=False, last=Run(101, "signal")), "interrupted"),
     ],
 )

@@ -687,12 +687,15 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
         yield unit, _Guard(name, host_files.guard_text(name, unit, watched=False))
     started = [unit for unit in scope.start_order if unit in scope.listed]
     previous = dict(zip(started[1:], started, strict=False))
-    jobs = scope.jobs()
+    # A unit that the service needs runs at each of its starts anyway.
+    gated = [job for job, timers in scope.jobs().items() if timers and scope.members[job].role < Role.NEEDED]
+    gates = {step: host_files.gate_of(job) for job in gated for step in scope.steps(job)}
     for unit, member in scope.members.items():
         if member.role >= Role.NEEDED or template_of(unit) not in scope.also_guarded:
             after = previous.get(unit, "")
             if after and unit in scope.members[after].unit.after:
                 after = ""
+            after = after or gates.get(unit, "")
             if waits_for_mount and _can_follow_mount(member.unit):
                 after = f"{after} {MOUNT_UNIT}".lstrip()
             outlasting = _outlasting(member.unit, scope)
@@ -703,8 +706,7 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
                 after=after,
                 mounts=scope.bindings.get(unit, ()),
                 outlasting=outlasting,
-                # A unit that the service needs runs at each of its starts anyway.
-                has_gate=bool(jobs.get(unit)) and member.role < Role.NEEDED,
+                has_gate=unit in gated,
             )
             yield unit, _Guard(name, text, outlasting)
 

@@ -122,7 +122,7 @@ class Scope:
         for name, member in sorted(self.members.items()):
             for job in member.unit.triggers:
                 started = self.members.get(job)
-                if started is None or started.unit.kind != "service" or started.unit.is_template:
+                if started is None or started.unit.kind not in ("service", "target") or started.unit.is_template:
                     continue
                 if member.unit.kind == "timer":
                     jobs.setdefault(job, []).append(name)
@@ -130,6 +130,13 @@ class Scope:
                 elif started.role is Role.ON_DEMAND:
                     jobs.setdefault(job, [])
         return jobs
+
+    def steps(self, job: str) -> list[str]:
+        """Return the programs that start only because this job pulls them in. They are a part of its runs."""
+        triggered = {name for member in self.members.values() for name in member.unit.triggers}
+        others = {name for name, member in self.members.items() if member.role or name in triggered} - {job}
+        own = self.reach([job], _pulled) - self.reach(others, _pulled) - {job}
+        return sorted(name for name in own if name.endswith(".service"))
 
     def reach(self, names: Iterable[str], edges: Callable[[Unit], Iterable[str]]) -> set[str]:
         """Return these members, and all to which the edges lead from them."""
@@ -171,6 +178,10 @@ class Scope:
             order.append(next((unit for unit in left if unit.name not in in_use), left[0]))
             left.remove(order[-1])
         return order
+
+
+def _pulled(unit: Unit) -> Iterable[str]:
+    return unit.pulls
 
 
 def _brought(unit: Unit) -> tuple[str, ...]:
@@ -452,9 +463,12 @@ class _Search:
             if not triggers or (not unit.is_task and all(one.endswith(".socket") for one in triggers)):
                 scope.start_order.append(name)
                 self._assign(name, Role.WORKER)
+        scheduled = scope.reach([job for job, timers in scope.jobs().items() if timers], _pulled)
         # The guard keeps enabled members from starting at boot, so the owner starts them instead.
         for name, member in list(members.items()):
             unit = member.unit
+            if name in scheduled and scheduled.issuperset(unit.pulled_by):
+                continue
             if unit.enabled and members[name].role is Role.ON_DEMAND and not (unit.triggered_by or unit.is_template):
                 is_early = unit.kind in ("socket", "automount")
                 scope.start_order.insert(0 if is_early else len(scope.start_order), name)

@@ -8,11 +8,11 @@ is going to fire, was missed: the owner then starts the job itself.
 Both functions return the record as it should be. The host acts only once the stored one is equal to that.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Final
 
-from totemd.ha.core.model.job_runs import INTERRUPTED, POSTPONED, RUNNING, SKIPPED, SUCCESS, JobRecord, Run
+from totemd.ha.core.model.job_runs import INTERRUPTED, RUNNING, SUCCESS, JobRecord, Run
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -72,6 +72,14 @@ def credible(at_us: int, now_us: int) -> int:
     return at_us if at_us <= now_us + AHEAD_MAX_US else 0
 
 
+def with_steps(job: Run, steps: Sequence[Run], began_us: int, *, is_queued: bool) -> Run:
+    """Return the state of a whole run: it lasts until the job and all its steps have ended, and fails with any."""
+    runs = job, *steps
+    if is_queued or any(run.result == RUNNING for run in runs):
+        return replace(job, result=RUNNING)
+    return next((run for run in runs if run.has_failed and run.started_us >= began_us), job)
+
+
 def end_here(run: Run, state: JobState) -> Run | None:
     """Return how a run that is recorded as running on this host has ended; None if it has not."""
     seen = state.last
@@ -82,8 +90,8 @@ def end_here(run: Run, state: JobState) -> Run | None:
             return None
         return replace(run, result="dependency" if state.lacks_dependency else INTERRUPTED)
     if not state.is_owner and seen.result != SUCCESS:
-        # The guard has skipped it, or the stop has ended it.
-        return replace(run, result=POSTPONED if seen.result == SKIPPED else INTERRUPTED)
+        # The stop has ended it. Even if the guard has skipped the job, what it pulls in may have run.
+        return replace(run, result=INTERRUPTED)
     return replace(run, result=seen.result, exit_status=seen.exit_status)
 
 

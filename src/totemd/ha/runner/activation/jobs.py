@@ -1,7 +1,7 @@
 """Connects the jobs of a service to their records in the shared files. `core.local.jobs` has the rules.
 
 A timer's job requires a unit of ours, its gate, whose start lasts until the runner sends it a signal. So the job waits
-outside its own sandbox and timeouts, and also while no runner is there.
+outside its own sandbox and timeouts, and also while no runner is there. Its steps are ordered after the same gate.
 """
 
 import calendar
@@ -19,7 +19,7 @@ from totemd.client.errors import TotemdClientError
 from totemd.documents import encode_tersely
 from totemd.errors import OperatorError
 from totemd.ha import programs
-from totemd.ha.core.local.jobs import Action, JobState, Schedule, credible, decide, end_here, follow
+from totemd.ha.core.local.jobs import Action, JobState, Schedule, credible, decide, end_here, follow, with_steps
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.job_runs import (
@@ -80,15 +80,16 @@ def last_run(found: Mapping[str, Any], job_failure: str, nodeid: NodeId) -> Run:
     """Return the last run that a job's properties show. `job_failure` is as in `UnitState`."""
     started_us = found["InactiveExitTimestamp"]
     tried_us = max(found["ConditionTimestamp"], found["AssertTimestamp"])
-    result = found["Result"]
-    rests = found["SubState"] == "exited" or found["SubState"].startswith("auto-restart")
+    # A target has no result, and no process.
+    result = found.get("Result", SUCCESS)
+    rests = found["SubState"] in ("exited", "active") or found["SubState"].startswith("auto-restart")
     if found["ActiveState"] not in ("inactive", "failed") and not rests:
         result = RUNNING
     elif not (started_us or tried_us):
         return Run()
     elif result == "exec-condition" or (tried_us > started_us and result != "start-limit-hit"):
         result = "assert" if job_failure == "assert" else SKIPPED
-    elif result == SUCCESS and found["ExecMainCode"] in _KILLED:
+    elif result == SUCCESS and found.get("ExecMainCode") in _KILLED:
         result = INTERRUPTED
     status = found["ExecMainStatus"] if result == "exit-code" else 0
     at_us = max(started_us, tried_us)
@@ -206,6 +207,7 @@ class Jobs:
         self._scope = Scope()
         self._jobs: Mapping[str, Sequence[str]] = {}
         """Each job's timers."""
+        self._steps: Mapping[str, Sequence[str]] = {}
         self._states: dict[str, UnitState] = {}
         self._ends: dict[str, Run] = {}
         """By ticket. systemd may forget a result before it can be written."""
@@ -229,7 +231,8 @@ class Jobs:
             self._shared.proposals.pop(job, None)
         self._scope = scope
         self._jobs = scope.jobs()
-        names = {*self._jobs, *map(gate_of, self._jobs), *(timer for timers in self._jobs.values() for timer in timers)}
+        self._steps = {job: scope.steps(job) if timers else () for job, timers in self._jobs.items()}
+        names = {*self._jobs, *map(gate_of, self._jobs)}.union(*self._jobs.values(), *self._steps.values())
         self._states = {name: self._systemd.watch(name, self.wake) for name in names}
         if self._jobs:
             self._shared.listeners[self._service] = self.wake
@@ -294,17 +297,22 @@ class Jobs:
                 conditions.append(self._shared.failure_of(stored))
             last = stored.last
             if last.result == RUNNING and last.nodeid == self._nodeid and last.ticket not in self._ends:
-                running.append(RunningJob(self._scope.members[job].unit.run_limit_s or MOVE_WAIT_S, job))
+                units = (self._scope.members[name].unit for name in (job, *self._tasks(job)))
+                running.append(RunningJob(max(unit.run_limit_s or MOVE_WAIT_S for unit in units), job))
         found = tuple(conditions), max(running, default=None)
         if found != (self.conditions, self.running):
             self.conditions, self.running = found
             self._changed()
 
+    def _tasks(self, job: str) -> list[str]:
+        """Return the steps that a run waits for. Any other may be a daemon."""
+        return [name for name in self._steps[job] if self._scope.members[name].unit.is_task]
+
     async def _look(self, job: str, definition: Definition, service_state: State) -> None:
         timers = self._jobs[job]
         stored = self._shared.record(self._service, job, timers)
         runs_here = stored.last.result == RUNNING and stored.last.nodeid == self._nodeid
-        state = await self._state(job, runs_here=runs_here)
+        state = await self._state(job, stored.last if runs_here else None)
         if runs_here and stored.last.ticket not in self._ends and (end := end_here(stored.last, state)):
             self._note_end(end)
         action = Action.NONE
@@ -334,19 +342,27 @@ class Jobs:
         if len(self._ends) > ENDS_MAX:
             del self._ends[next(iter(self._ends))]
 
-    async def _state(self, job: str, *, runs_here: bool) -> JobState:
-        """Read the guard, the gate and the job, in the order in which a start passes them."""
+    async def _state(self, job: str, run: Run | None) -> JobState:
+        """Read the guard, the gate and the job, in the order in which a start passes them. `run` is running here."""
         gate = gate_of(job)
         unit, gate_state = self._states[job], self._states[gate]
         has_gate = self._scope.members[job].unit.has_gate
+        tasks = self._tasks(job)
         is_owner = self._is_owner
-        if not (is_owner or runs_here or (has_gate and not gate_state.is_down)):
+        if not (is_owner or run or (has_gate and not gate_state.is_down)):
             return JobState(self._nodeid, time.time_ns() // 1000, is_owner=False)
         ticket = ""
         if has_gate and (await self._systemd.refresh([gate]))[gate] == "activating":
             ticket = bytes(await self._systemd.get(gate, "Unit", "InvocationID")).hex()
+        if ticket == self._opened.get(job):
+            ticket = ""
         found = await self._systemd.properties(job)
         last = last_run(found, unit.job_failure, self._nodeid)
+        if run and tasks:
+            shown = [await self._systemd.properties(name) for name in tasks]
+            steps = [last_run(one, "", self._nodeid) for one in shown]
+            is_queued = not ticket and any(one["Job"][0] for one in (found, *shown))
+            last = with_steps(last, steps, run.started_us, is_queued=is_queued)
         now_us = time.time_ns() // 1000
         if not has_gate and unit.job_failure and not last.has_failed:
             # The job may not have started, or may never rest for long enough to be seen as failed.
@@ -357,7 +373,7 @@ class Jobs:
             now_us,
             is_owner,
             has_gate,
-            ticket="" if ticket == self._opened.get(job) else ticket,
+            ticket,
             is_queued=bool(found["Job"][0]),
             is_up=found["ActiveState"] == "active",
             lacks_dependency=unit.job_failure == "dependency",
@@ -394,6 +410,10 @@ class Jobs:
             await self._systemd.signal(gate_of(job), GATE_SIGNAL)
             self._opened[job] = state.ticket
         elif action is Action.CANCEL:
+            # Their starts wait for the gate too, but would go ahead without it.
+            for step in self._steps.get(job, ()):
+                if self._states[step].is_down:
+                    self._systemd.stop(step)
             self._systemd.stop(gate_of(job))
         elif action is Action.CATCH_UP and job not in self._catch_up_at:
             self._catch_up_at[job] = trio.current_time() + RECHECK_S
