@@ -30,6 +30,7 @@ from totemd.ha.runner.supervisors import engines, guards, migrations, podman_sto
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ownership.rules import Contender, OwnerRecord, Terms, UnitPayload
+from totemd.record import replace
 
 UNIT = "app.service"
 SECOND = "second.service"
@@ -111,7 +112,8 @@ class Host:
             host_files.update(host_files.guard_path(one.name), host_files.guard_text(service, one.name, watched=True))
         supervised = watch.Supervised(lambda _: self.is_up, lambda: None)
         supervised.name(map(PayloadName.parse, named))
-        supervised.recall(OwnerRecord(Contender(), Terms(), **stored), is_here=True)
+        definition = Definition(Resources((unit.name,)), payloads=named)
+        supervised.recall(OwnerRecord(Contender(), Terms(), pinned_to=1, **stored), definition, 1)
         supervised.follow(scope_with(unit, *beside))
         trio.run(supervised.guard)
         return supervised
@@ -311,6 +313,27 @@ def test_a_name_that_matches_nothing_costs_the_takeover_also_after_a_stop(host, 
     assert supervised.sees_all_of(UNIT)
 
 
+def test_a_name_that_has_matched_nothing_costs_the_takeover_also_after_a_boot(host):
+    host.run("web")
+    units = unit_of("docker start web", **ONESHOT), unit_of("sleep infinity", SECOND)
+    supervised = host.manage(units[0], "docker:wbe", beside=units[1:], pinned_by=(UNIT,))
+    assert list(examine(supervised)) == [UNIT]
+    host.run("wbe")
+    assert not examine(supervised)
+
+
+def test_new_names_end_the_evidence_of_a_stopped_service(monkeypatch):
+    host_files.update(host_files.guard_path(UNIT), host_files.guard_text("app", UNIT, watched=True))
+    definition = Definition(Resources((UNIT,)), payloads=("docker:wbe",), revision=3, guards_since=3)
+    workload = SystemdWorkload("app", definition, Mock(scheduler=Scheduler(None, print), nodeid=1), None)
+    workload._parts.units.follow(scope_with(unit_of("docker start web")))
+    workload.note_record(OwnerRecord(Contender(), Terms(), examined=3, pinned_to=1, pinned_by=(UNIT,)))
+    assert list(examine(workload._parts.units.supervised)) == [UNIT]
+    monkeypatch.setattr(workload, "_refresh", Mock())
+    workload.configure(replace(definition, payloads=("docker:web",), revision=4, guards_since=4))
+    assert not examine(workload._parts.units.supervised)
+
+
 def test_the_parameters_of_an_agent_are_names_that_outlast_a_missing_file(host, monkeypatch):
     config = host.write("mail.xml", "<!-- <name>old</name> --><domain><name>mail</name></domain>")
     resource = Mock(agent="heartbeat:VirtualDomain", values={"config": str(config)})
@@ -343,7 +366,7 @@ def test_a_confirmation_keeps_its_guard_and_a_suspect_gets_none(host):
 
 def test_a_confirmation_is_guarded_until_the_setting_arrives_even_if_the_record_drops_it_first(host):
     supervised = host.manage(unit_of("docker start web"), payloads=(UnitPayload(UNIT, "docker:web", True),))
-    supervised.recall(OwnerRecord(Contender(), Terms()), is_here=False)
+    supervised.recall(OwnerRecord(Contender(), Terms()), Definition(Resources((UNIT,))), 1)
     assert not examine(supervised)
     assert claims() == {UNIT: ["docker:web"]}
     supervised.name([PayloadName.parse("docker:web")])

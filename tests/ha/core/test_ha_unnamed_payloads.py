@@ -6,9 +6,10 @@ from test_ha_decisions import running
 from totemd.documents import encode
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.migrations import with_confirmed_names
-from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
 from totemd.ha.core.model.reports import ManagedUnit
-from totemd.ownership.rules import Contender, OwnerRecord, Terms, UnitPayload
+from totemd.ownership.rules import Contender, OwnerRecord, Setup, Terms, UnitPayload
+from totemd.ownership.states import State
 from totemd.record import replace
 
 UNITS = ("a.service", "b.service")
@@ -54,6 +55,40 @@ def test_the_evidence_outlasts_a_stop_and_needs_an_acknowledgement_for_each_unit
     assert cluster.run(10) == [2]
 
 
+@pytest.mark.parametrize("payloads", [(), NAMES])
+def test_a_node_that_has_not_looked_at_its_units_ends_no_evidence(payloads):
+    cluster, node = unnamed()
+    cluster.change(payloads=payloads)
+    cluster.run()
+    node.units = ()
+    cluster.change(started=False)
+    cluster.run()
+    assert cluster.record.pinned_by == UNITS
+    cluster.change(started=True, allow=(2,))
+    assert cluster.run(100) == []
+
+
+def test_an_engine_that_is_noticed_at_the_end_of_a_stop_keeps_the_service_on_its_node():
+    cluster, node = running()
+    node.is_slow = True
+    cluster.change(started=False)
+    cluster.run()
+    node.units = (ManagedUnit(UNITS[0], may_return=True),)
+    node.state = State.STOPPED
+    cluster.run()
+    assert (cluster.record.owner.instance, cluster.record.pinned_by) == ("", UNITS[:1])
+
+
+def test_names_do_not_free_a_service_from_a_node_that_has_no_report():
+    cluster, node = unnamed()
+    cluster.change(started=False)
+    cluster.run()
+    node.has_runner = False
+    del cluster.files[f"{NODES}/1"]
+    cluster.change(started=True, payloads=NAMES)
+    assert cluster.run(100) == []
+
+
 def stopped_with(**fields):
     cluster, _ = running()
     cluster.change(started=False)
@@ -70,6 +105,21 @@ def test_confirmations_become_names_without_a_new_revision_and_then_leave_the_re
     cluster.change(started=True, payloads=NAMES)
     assert cluster.run(10) == [1]
     assert not cluster.record.payloads
+
+
+def test_the_cleared_names_of_a_stopped_service_do_not_come_back():
+    cluster = stopped_with(payloads=STORED)
+    cluster.run()
+    assert cluster.snapshot.definitions["web"].payloads == NAMES
+    cluster.change(payloads=())
+    cluster.run(60)
+    assert not cluster.snapshot.definitions["web"].payloads
+
+
+def test_the_container_of_a_unit_that_a_stopped_service_has_lost_is_not_named():
+    record = OwnerRecord(Contender(), Terms(), payloads=STORED, ran_with=Setup(Resources(UNITS).checksum))
+    assert with_confirmed_names(Definition(Resources(UNITS)), record).payloads == NAMES
+    assert with_confirmed_names(Definition(Resources(UNITS[:1])), record).payloads == NAMES[:1]
 
 
 def test_a_confirmation_that_another_service_names_invalidates_neither_and_stays_in_the_record():

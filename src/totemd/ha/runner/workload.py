@@ -69,6 +69,7 @@ class SystemdWorkload:
         self._scoped = trio.Event()
         self._phase_scope = trio.CancelScope()
         """Cancelled to begin the phase of the present state anew."""
+        self._record: OwnerRecord | None = None
 
         parts = Parts(name, leftover.resources or definition.resources, host, leftover)
         observer = Observer(self, parts, self._results_changed)
@@ -170,6 +171,7 @@ class SystemdWorkload:
         self._parts.jobs.wake()
         self._vetting.update()
         self._name_payloads()
+        self._recall_payloads()
         self._observer.show()
         self._refresh()
         self.wake()
@@ -276,9 +278,11 @@ class SystemdWorkload:
         """Take the owner record, as the shared files have it."""
         self._vetting.note_record(record)
         self._starter.note_record(record)
-        if record is None:
-            return
-        if self._parts.units.supervised.recall(record, is_here=record.pinned_to == self._host.nodeid):
+        self._record = record
+        self._recall_payloads()
+
+    def _recall_payloads(self) -> None:
+        if self._record and self._parts.units.supervised.recall(self._record, self.definition, self._host.nodeid):
             self._observer.reconsider()
             self.wake()
 

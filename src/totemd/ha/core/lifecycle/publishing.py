@@ -6,7 +6,7 @@ from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.model.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.placing import reasons
 from totemd.ha.core.placing.reasons import REASON_LENGTH_MAX
-from totemd.ha.core.placing.risks import Proof, returning_units
+from totemd.ha.core.placing.risks import Proof, recorded_units, returning_units
 from totemd.ownership.rules import (
     MANUAL,
     OwnerRecord,
@@ -118,9 +118,9 @@ def with_payloads(context: Context, last: OwnerRecord) -> OwnerRecord:
     returning = returning_units(context.definition, context.workload.units)
     if context.definition.payloads:
         last = replace(last, payloads=())
-    elif last.pinned_to == nodeid and context.state is not State.RUNNING:
+    if context.state is not State.RUNNING:
         # A new runner may not have looked at the units yet.
-        returning = tuple(dict.fromkeys((*last.pinned_by, *returning)))
+        returning = tuple(dict.fromkeys((*recorded_units(context.definition, last, nodeid), *returning)))
     return replace(last, pinned_to=nodeid if returning else 0, pinned_by=returning)
 
 

@@ -1,6 +1,6 @@
 """Reads the reports, owner records and definitions that earlier releases have left in the shared files.
 
-Only confirmed payloads are converted on disk. A write to an owner record would stop its service (OWN-9), and only
+Only confirmed payloads are converted on disk. A write to a held record would stop its service (OWN-9), and only
 a node itself writes its report. Otherwise `decode` suffices: it ignores unknown keys, and a missing one is the default.
 """
 
@@ -135,9 +135,13 @@ def lacks_fencing(record: OwnerRecord) -> bool:
     return record.escapes or record.unfenced_disk
 
 
-def confirmed_names(record: OwnerRecord) -> list[PayloadName]:
-    """Return the payloads that release 0.6 has seen to start with the service's units."""
-    return list(parse_valid(sorted({one.name for one in record.payloads if one.is_confirmed})))
+def confirmed_names(definition: Definition, record: OwnerRecord) -> list[PayloadName]:
+    """Return the payloads that release 0.6 has seen to start with the units that the service still has."""
+    resources = definition.resources
+    # A stopped service keeps the payloads of the units that it has lost since.
+    is_unchanged = record.ran_with.parts in (0, resources.checksum)
+    current = (one for one in record.payloads if is_unchanged or one.unit in resources.units)
+    return list(parse_valid(sorted({one.name for one in current if one.is_confirmed})))
 
 
 def suspected_names(record: OwnerRecord) -> list[PayloadName]:
@@ -145,11 +149,12 @@ def suspected_names(record: OwnerRecord) -> list[PayloadName]:
     return list(parse_valid(sorted({one.name for one in record.payloads if not one.is_confirmed})))
 
 
-def with_confirmed_names(definition: Definition, record: OwnerRecord | None) -> Definition | None:
+def with_confirmed_names(definition: Definition, record: OwnerRecord) -> Definition | None:
     """Return the definition with the record's confirmations as its names, if it lacks them and they are complete.
 
     Beside a pin they are not, and names would end it. They are guarded all the same.
     """
-    if record is None or definition.payloads or record.pinned_by or not (names := confirmed_names(record)):
+    names = confirmed_names(definition, record)
+    if definition.payloads or record.pinned_by or not names:
         return None
     return replace(definition, payloads=tuple(map(str, names)))

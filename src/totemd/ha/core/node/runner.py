@@ -118,7 +118,7 @@ class Runner:
         """Until when the watchdog may be fed if this process dies; None while it is still a predecessor's (OWN-4)."""
         self._owns_watchdog = False
         self._watchdog_s = 0
-        self._naming_at = -inf
+        self._naming_at: dict[str, float] = {}
         self._stake = Stake.NONE
         self._stakes: dict[str, Stake] = {}
 
@@ -194,16 +194,25 @@ class Runner:
 
     def _name_confirmed(self, snapshot: Snapshot, now: float) -> None:
         """Write what release 0.6 has confirmed into the definitions. The revision stays, so nothing restarts."""
-        if now < self._naming_at:
-            return
         for name, definition in snapshot.definitions.items():
-            if named := with_confirmed_names(definition, snapshot.owners.get(name)):
-                self._naming_at = now + NAMING_RETRY_S
-                path = f"{DEFINITIONS}/{name}"
+            record = snapshot.owners.get(name)
+            if record is None or not record.payloads:
+                continue
+            if definition.payloads and not (definition.started or record.owner.instance):
+                # No owner drops them, and they would come back once the names are cleared.
+                path = f"{OWNERS}/{name}"
+                self._convert(path, encode(replace(record, payloads=(), previous=snapshot.versions[path])), now)
+            elif named := with_confirmed_names(definition, record):
                 with suppress(InvalidDocument):
                     named.validate()
                     snapshot.check_room(name, named)
-                    self._host.write(path, encode(named), snapshot.versions[path], lambda *_: None)
+                    self._convert(f"{DEFINITIONS}/{name}", encode(named), now)
+
+    def _convert(self, path: str, data: bytes, now: float) -> None:
+        assert self._snapshot is not None
+        if now >= self._naming_at.get(path, -inf):
+            self._naming_at[path] = now + NAMING_RETRY_S
+            self._host.write(path, data, self._snapshot.versions[path], lambda *_: None)
 
     def _define(self, name: str, snapshot: Snapshot, now: float) -> None:
         """Create or update a service's controller."""

@@ -173,7 +173,7 @@ class Eligibility:
             return []
         # Nobody updates a released record, but the node reports once it guards the new names.
         report = self._sightings.fitness.get(record.pinned_to)
-        if self._definition.payloads and report and not any(unit.may_return for unit in report.units):
+        if self._definition.payloads and report and report.units and not any(unit.may_return for unit in report.units):
             return []
         return [f"{UNFENCED}:{unit}" for unit in record.pinned_by if not accepts_second_copy(self._definition, unit)]
 

@@ -16,10 +16,13 @@ from enum import Enum, auto
 from totemd.ha.core.model import migrations
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Fencing
+from totemd.ha.core.model.guards import awaits_guards
 from totemd.ha.core.model.payload_names import PayloadKind
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.model.warning_kinds import UNFENCED
+from totemd.ids import NodeId
+from totemd.ownership.rules import OwnerRecord
 from totemd.record import record
 
 
@@ -154,6 +157,12 @@ def why_unfenced(service: str, definition: Definition, units: Collection[Managed
 def accepts_second_copy(definition: Definition, unit: str) -> bool:
     """Return whether a unit that uses an engine without a name may leave its node."""
     return is_accepted(ManagedUnit(unit, may_return=True), definition, Machine(has_fence_device=True))
+
+
+def recorded_units(definition: Definition, record: OwnerRecord, nodeid: NodeId) -> tuple[str, ...]:
+    """Return the units that a record keeps on this node. New names make its evidence obsolete."""
+    has_new_names = bool(definition.payloads) and awaits_guards(definition, record)
+    return record.pinned_by if record.pinned_to == nodeid and not has_new_names else ()
 
 
 def returning_units(definition: Definition, units: Collection[ManagedUnit]) -> tuple[str, ...]:

@@ -14,12 +14,14 @@ import trio
 
 from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.migrations import confirmed_names, suspected_names
 from totemd.ha.core.model.observation import CLEAR, PENDING, Observation, combine, unable
 from totemd.ha.core.model.payload_names import PayloadName
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload
 from totemd.ha.core.model.warning_kinds import NO_GUARD
+from totemd.ha.core.placing.risks import recorded_units
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.supervisors import engines, guards, uses
@@ -28,6 +30,7 @@ from totemd.ha.runner.supervisors.tracker import READ_S, Tracker
 from totemd.ha.runner.supervisors.uses import Reading, Use
 from totemd.ha.runner.units import Unit, template_of
 from totemd.host.shortage.threads import in_thread
+from totemd.ids import NodeId
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import replace
 
@@ -166,14 +169,14 @@ class Supervised(ServiceSource):
             self._arrange()
             self.restart()
 
-    def recall(self, record: OwnerRecord, *, is_here: bool) -> bool:
-        """Take the owner record, and whether its `pinned_to` is this node. Return whether that is news."""
+    def recall(self, record: OwnerRecord, definition: Definition, nodeid: NodeId) -> bool:
+        """Take what the owner record says about this node. Return whether that is news."""
         # A record that has dropped them may arrive before the definition that has them.
-        confirmed = frozenset(() if self._setting else confirmed_names(record) or self._confirmed)
+        confirmed = frozenset(() if self._setting else confirmed_names(definition, record) or self._confirmed)
         use = Use("may have left a container or guest on this host", (*sorted(confirmed, key=str),))
         if suspects := ", ".join(map(str, suspected_names(record))):
             use = use._replace(evidence=f"may have started {suspects}")
-        recorded = dict.fromkeys(record.pinned_by if is_here else (), use)
+        recorded = dict.fromkeys(recorded_units(definition, record, nodeid), use)
         if (confirmed, recorded) == (self._confirmed, self._recorded):
             return False
         self._confirmed = confirmed
@@ -312,7 +315,9 @@ class Supervised(ServiceSource):
         if member.has_missed:
             return _MISSED
         if self._setting:
-            return None
+            # An earlier runner may have found that the names match nothing.
+            has_matched = any(one.has_matched for one in self._members.values())
+            return None if has_matched else self._recorded.get(member.unit.name)
         evident = member.reading.use if member.reading and not self._confirmed else None
         return evident or member.seen
 
