@@ -86,6 +86,7 @@ class Host:
             "State": {"Running": True, "Pid": pid},
             "Config": {"Labels": labels},
             "Name": f"/{name}",
+            "Driver": "overlay2",
             "HasBeenStartedBefore": True,
         }
         directory = f"var/lib/docker/containers/id-{name}"
@@ -181,7 +182,8 @@ def test_a_search_by_labels_is_repeated_only_for_a_new_container(host):
     tracked = host.track(SHOP_DB)
     assert observe(tracked) == observe(tracked) == CLEAR
     (call,) = host.calls()
-    assert call.split()[4:] == [f"--filter=label={key}={value}" for key, value in SHOP.items()]
+    labels = "com.docker.compose.project.working_dir", *map("=".join, SHOP.items())
+    assert call.split()[4:] == [f"--filter=label={label}" for label in labels]
     host.podman("db", labels=SHOP)
     assert observe(tracked).is_present
 

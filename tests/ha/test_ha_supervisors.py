@@ -40,7 +40,7 @@ PODMAN = """\
 case $* in
 start*) ;;
 *name=^web$) echo a1 ;;
-*project=shop*service=db) echo c3 ;;
+*working_dir*project=shop*service=db) echo c3 ;;
 *name=* | *label=*) ;;
 *) printf 'a1\\nb2\\nc3\\n' ;;
 esac"""
@@ -98,10 +98,12 @@ class Host:
         return (self.root / f"{name}.log").read_text().splitlines()
 
     def container(self, name, labels=None, *, running=True, root="var/lib/docker", pid=0):
+        labels = {"project.working_dir": "/srv", **labels} if labels else {}
         config = {
             "State": {"Running": running, "Pid": pid},
-            "Config": {"Labels": {f"com.docker.compose.{key}": str(text) for key, text in (labels or {}).items()}},
+            "Config": {"Labels": {f"com.docker.compose.{key}": str(text) for key, text in labels.items()}},
             "Name": f"/{name}",
+            "Driver": "overlay2",
             "HasBeenStartedBefore": True,
         }
         text = json.dumps(config, separators=(",", ":")).replace("&", "\\u0026")
@@ -411,6 +413,31 @@ def test_the_guard_and_the_runner_select_the_same_containers(host, name, skipped
     assert host.skipped_by_docker() == skipped
 
 
+@pytest.mark.parametrize("name", ["compose:shop", "compose:shop/db", "docker:db"])
+def test_a_container_with_a_label_like_the_name_is_left_alone(host, name):
+    """An image that compose has built passes on the labels of its project and its service."""
+    labels = {"project": "shop", "service": "db"}
+    host.container("db", labels)
+    config = host.container("bystander", labels)
+    config.write_text(config.read_text().replace('"com.docker.compose.project.working_dir":"/srv"', '"Name":"/db"'))
+    assert not examine(host.manage(unit_of("make up"), name))
+    assert [guest.name for guest in engines.find([PayloadName.parse(name)]).guests] == ["db"]
+    assert host.skipped_by_docker() == {"db"}
+
+
+def test_docker_does_not_start_with_labels_in_another_form(host):
+    config = host.container("db")
+    host.manage(unit_of("make up"), "compose:shop")
+    config.write_text(config.read_text().replace('"Labels":{}', '"Labels":["com.docker.compose.project=shop"]'))
+    assert host.start_unit("docker.service")
+
+
+def test_a_dot_in_the_name_of_a_podman_container_is_no_wildcard(host):
+    host.manage(unit_of("podman start w.b"), "podman:w.b")
+    assert guards.selected(guards.Supervisor.PODMAN, UNIT).status == 0
+    assert host.calls("podman")[-1].endswith("--filter name=^w[.]b$")
+
+
 def test_a_format_that_the_guard_does_not_know_fails_it_and_its_trial(host):
     supervised = host.own_web()
     host.write("var/lib/docker/containers/cut/config.v2.json", '{"State":')
@@ -505,6 +532,7 @@ def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
     host.manage(unit_of("docker start web", "web.service"), "docker:web", service="web")
     assert "reload libvirtd.service" in host.calls("systemctl")
     assert not is_refused("web", "prepare")
+    assert not is_refused("mai", "prepare")
     assert not is_refused("mail", "reconnect")
     host_files.remove_guard("web.service")
     assert is_refused("mail", "prepare")

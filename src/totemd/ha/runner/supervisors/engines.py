@@ -145,7 +145,8 @@ class _DockerFiles:
         project = f"compose:{labels.get('com.docker.compose.project', '')}"
         service = f"{project}/{labels.get('com.docker.compose.service', '')}"
         self.name: str = self.config["Name"].removeprefix("/")
-        self.names = tuple(parse_valid([service, project, f"docker:{self.name}"]))
+        in_project = [service, project] if podman.BY_COMPOSE in labels else []
+        self.names = tuple(parse_valid([*in_project, f"docker:{self.name}"]))
         self.restarts = True
         with suppress(ValueError, LookupError, TypeError):
             self.restarts = json.loads(host_config)["RestartPolicy"]["Name"] not in ("", "no")

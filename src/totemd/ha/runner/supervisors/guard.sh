@@ -10,6 +10,8 @@ claims=$(dirname "$0")/claims
 units=/etc/systemd/system
 tab=$(printf '\t')
 tried=
+# Any container inherits the project's label from an image that compose has built. Only compose's own have this one.
+by_compose=com.docker.compose.project.working_dir
 
 # Only an error is a failure, not the lack of a match.
 search() {
@@ -69,19 +71,18 @@ docker_roots() {
 }
 
 # dockerd cannot be asked before it starts, so this searches its JSON, in which the quotes of a value are escaped.
+# The next key tells the container's name from that of a label or a secret.
 select_docker() {
     if [ -n "$1" ]; then
-        search -lF "\"Name\":\"/$1\"" ./*/config.v2.json
+        search -lF "\"Name\":\"/$1\",\"Driver\":" ./*/config.v2.json
         return
     fi
     files=$(search -lF "\"com.docker.compose.project\":\"$2\"" ./*/config.v2.json) || return
-    for file in $files; do
-        if [ -z "$3" ]; then
-            echo "$file"
-        else
-            search -lF "\"com.docker.compose.service\":\"$3\"" "$file" || return
-        fi
+    for label in "\"$by_compose\":" ${3:+"\"com.docker.compose.service\":\"$3\""}; do
+        [ -n "$files" ] || return 0
+        files=$(search -lF "$label" $files) || return
     done
+    echo "$files"
 }
 
 # Prints the directories of the forbidden containers.
@@ -92,7 +93,7 @@ refused_by_docker() {
             set -- "$directory"/*/config.v2.json
             [ -e "$1" ] || continue
             cd "$directory" || exit
-            for key in '"Name":"/' 'asBeenStartedBefore":[tf]'; do
+            for key in '"Name":"/[^"]*","Driver":' '"Labels":[{n]' 'asBeenStartedBefore":[tf]'; do
                 # dockerd skips a file that is empty or cut short.
                 for file in $(search -L "$key" ./*/config.v2.json); do
                     if grep -aq '}[[:space:]]*$' "$file"; then
@@ -137,7 +138,8 @@ select_podman() {
     if [ -n "$1" ]; then
         podman_ids --filter "name=^$(printf %s "$1" | sed 's/\./[.]/g')\$"
     else
-        podman_ids --filter "label=com.docker.compose.project=$2" ${3:+--filter "label=com.docker.compose.service=$3"}
+        podman_ids --filter "label=$by_compose" --filter "label=com.docker.compose.project=$2" \
+            ${3:+--filter "label=com.docker.compose.service=$3"}
     fi
 }
 

@@ -21,6 +21,8 @@ from totemd.ha.runner.supervisors.podman_store import Store, Trace
 from totemd.ha.runner.supervisors.state_files import text_of
 from totemd.host.shortage.tasks import start_thread
 
+BY_COMPOSE: Final = "com.docker.compose.project.working_dir"
+"""Any container inherits the project's label from an image that compose has built. Only compose's own have this one."""
 WAIT_S: Final = 3.0
 """How long after a question a look still waits for the answer. A later answer serves the next look."""
 ANSWER_S: Final = 60.0
@@ -106,7 +108,8 @@ class _Memory:
 
     def _search(self, project: PayloadName, listed: frozenset[str], running: frozenset[str]) -> None:
         labels = {"project": project.name, "service": project.service}
-        filters = (f"--filter=label=com.docker.compose.{key}={value}" for key, value in labels.items() if value)
+        filters = [f"--filter=label={BY_COMPOSE}"]
+        filters += (f"--filter=label=com.docker.compose.{key}={value}" for key, value in labels.items() if value)
         # podman applies these filters before it takes a container's lock.
         outcome = programs.run(["podman", "ps", "--all", "--quiet", "--no-trunc", *filters], ANSWER_S)
         if outcome.status:

@@ -191,7 +191,9 @@ def _with_exporter(workload: Workload, directory: str) -> Workload:
 
 _CREATE_WIKI = f"podman {CREATE} --name wiki {IMAGE} {_HTTPD}"
 _PLAIN_UNIT = "[Service]\nUser=nobody\nNoNewPrivileges=yes\nExecStart=/bin/sleep 90000\n"
-_COMPOSE_LABELS = "--label com.docker.compose.project=shop --label com.docker.compose.service=web"
+_COMPOSE_LABELS = " ".join(
+    f"--label com.docker.compose.{label}" for label in ("project=shop", "project.working_dir=/srv", "service=web")
+)
 _LABELS_AS_TEXT = r"""#!/bin/sh
 # Prints labels as podman 6 does: "key=value,key=value".
 case "$1 $*" in
