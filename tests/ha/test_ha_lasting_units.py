@@ -6,26 +6,36 @@ import pytest
 import trio
 from unit_models import make_unit
 
-from totemd.ha.core.model.definitions import Resources
-from totemd.ha.core.placing.risks import why_time_is_no_proof
-from totemd.ha.runner import escapes
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.placing.risks import Machine, Proof, required_proof, why_time_is_no_proof
+from totemd.ha.runner import escapes, review
 from totemd.ha.runner.scope import Request, resolve
 from totemd.ha.runner.watches import watchdog_watch
+from totemd.ownership.rules import Terms
 
 UNDONE = {"Type": "oneshot", "RemainAfterExit": True, "ExecStop": [("/bin/undo", ["undo"])]}
 FOLLOWER = {**UNDONE, "PartOf": ["app.service"], "After": ["app.service"]}
 
 
-def needing_fencing(units, listed=("app.service",)):
+def command(line):
+    words = line.split()
+    return [(words[0], words)]
+
+
+def examined(units, listed=("app.service",)):
     async def describe(name):
         return make_unit(name, **units.get(name, {}))
 
-    async def managed():
+    async def examine():
         scope = (await resolve([Request("web", Resources(listed))], describe))["web"]
         await escapes.examine(member.unit for member in scope.members.values())
-        return scope.managed
+        return scope
 
-    return [unit.name for unit in trio.run(managed) if why_time_is_no_proof(unit)]
+    return trio.run(examine)
+
+
+def needing_fencing(units, listed=("app.service",)):
+    return [unit.name for unit in examined(units, listed).managed if why_time_is_no_proof(unit)]
 
 
 @pytest.mark.parametrize(
@@ -132,3 +142,49 @@ def test_systemd_says_whether_the_host_is_virtual_and_else_the_cpu_does(tmp_path
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setattr(watchdog_watch, "is_virtual_machine", lambda: has_flag)
     assert trio.run(watchdog_watch.can_be_paused) == {"kvm": True, "none": False, "": has_flag}[answer]
+
+
+@pytest.mark.parametrize(
+    ("start", "stop", "is_disk"),
+    [
+        ("/opt/attach.py", "/bin/umount -l /srv", True),
+        ("/usr/bin/flock /run/lock mount /dev/sdb /srv", "/bin/sh -c sync; umount /srv", True),
+        ("/bin/mount --bind /a /srv", "/bin/umount /srv", False),
+        ("/opt/attach.py", "/bin/fusermount -u /srv", False),
+    ],
+)
+def test_a_stop_command_gives_away_a_mount_that_a_program_has_made(start, stop, is_disk):
+    units = {"app.service": {"ExecStartPre": command(start), "ExecStopPost": command(stop)}}
+    assert needing_fencing(units) == ["app.service"] * is_disk
+
+
+@pytest.mark.parametrize(
+    ("start", "proof"),
+    [
+        ("/opt/attach", Proof.ADMINISTRATOR),
+        ("/usr/sbin/qm start 100", Proof.ADMINISTRATOR),
+        ("/usr/bin/systemd-run /opt/attach", Proof.ADMINISTRATOR),
+        ("/usr/bin/docker start web", Proof.TIME),
+    ],
+)
+def test_a_virtual_hosts_watchdog_fences_no_stop_command_but_that_of_a_container(start, proof):
+    scope = examined({"app.service": {**UNDONE, "ExecStart": command(start)}})
+    definition = Definition(Resources(("app.service",)), terms=Terms(watchdog_s=5))
+    assert required_proof(definition, scope.managed, Machine(is_virtual=True)) is proof
+
+
+@pytest.mark.parametrize(
+    ("start", "changes", "accepted", "is_refused"),
+    [
+        ("/bin/systemctl start worker", {}, "unfenced:other.service", True),
+        ("/bin/systemctl start worker", {}, "unfenced:app.service", False),
+        ("/bin/systemctl start worker", UNDONE, "", False),
+        ("/usr/bin/systemd-run --scope worker", {"Type": "simple", "RemainAfterExit": False}, "", False),
+        pytest.param("/usr/bin/docker start web", {}, "", False, id="the runner stops a named container"),
+        ("/opt/prepare", {}, "", False),
+    ],
+)
+def test_a_unit_is_refused_if_even_its_stop_leaves_its_work_running(start, changes, accepted, is_refused):
+    scope = examined({"app.service": {**UNDONE, "ExecStop": [], "ExecStart": command(start), **changes}})
+    definition = Definition(Resources(("app.service",)), acknowledged=(accepted,))
+    assert ["ExecStop=" in text for text in review.unstoppable(scope, definition)] == [True] * is_refused

@@ -177,3 +177,10 @@ def test_the_finding_outlasts_the_stop_ends_with_the_process_and_spares_a_unit_t
     assert worker.returncode == -signal.SIGTERM
     assert not holds_others_back()
     assert (changes, source.pause_s()) == ([["app.service"], []], inf)
+
+
+@pytest.mark.parametrize(("handover", "is_searched"), [("", False), ("it is started with systemd-run", True)])
+def test_a_unit_that_waits_for_its_outside_work_is_searched_too(handover, is_searched):
+    service = watched("app.service", "plain.service")
+    service.scope.members["app.service"].unit.handover = handover
+    assert outside_work.OutsideWork(pytest.fail).concerns(service) == is_searched

@@ -19,6 +19,7 @@ from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.sources import source
 from totemd.ha.runner.sources.scheduler import Scheduler
+from totemd.ha.runner.supervisors import tracker, watch
 from totemd.ha.runner.systemd import UnitState
 from totemd.ha.runner.watches import drivers, mount_watch
 from totemd.ha.runner.watches.drbd_watch import DrbdWatch
@@ -116,6 +117,8 @@ async def host(nursery, monkeypatch, tmp_path):
 
     monkeypatch.setattr(host_files, "RUN", tmp_path)
     monkeypatch.setattr(source, "in_thread", at_once)
+    monkeypatch.setattr(watch, "in_thread", at_once)
+    monkeypatch.setattr(tracker, "in_thread", at_once)
     monkeypatch.setattr(escapes, "observe", answer({}))
     monkeypatch.setattr(StallWatch, "concerns", nothing)
     monkeypatch.setattr(drivers, "look", lambda _: {})
@@ -335,3 +338,12 @@ async def test_a_look_that_raises_is_reported_and_tried_again(host, autojump_clo
     host.addresses.failure = "its address is lost"
     await trio.sleep(2)
     assert workload.state is State.FAILED
+
+
+async def test_the_sight_of_an_engine_keeps_the_other_reasons_for_fencing(host, autojump_clock):
+    workload = await host.manage("web.socket")
+    workload.rescoped(edited(needs_fencing=True))
+    await start(workload, 100)
+    workload.rescoped(edited(needs_fencing=False))
+    workload._parts.units.supervised._noticed()
+    assert workload.units[0].disk

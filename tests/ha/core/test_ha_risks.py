@@ -104,7 +104,8 @@ def test_no_fencing_helps_against_a_payload_without_a_name(settings):
 @pytest.mark.parametrize(
     ("unit", "covering"),
     [
-        (ManagedUnit("b.service", disk=True), {"mount", "stop-command", "escapes"}),
+        (ManagedUnit("b.service", disk=True), {"mount"}),
+        (ManagedUnit("b.service", disk=True, escapes=True, may_return=True), set()),
         (UNDONE, {"mount", "stop-command", "escapes"}),
         (ESCAPING, {"mount", "guest", "outside-work", "escapes"}),
         (UNNAMED, {"escapes"}),

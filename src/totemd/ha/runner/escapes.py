@@ -98,7 +98,11 @@ def takes_disk(line: str) -> bool:
 
 def _shares_storage(unit: Unit) -> bool:
     if unit.kind != "mount":
-        return unit.is_device or any(map(takes_disk, start_lines(unit)))
+        lines = list(start_lines(unit))
+        # Any program can mount, but the stop command gives it away.
+        unmounts = any(re.search(r"\bumount ", command) for command in unit.stop_commands)
+        is_harmless = any(re.search(rf"\bmount{_LATER}{_NO_DISK}", line[:LINE_LENGTH_MAX]) for line in lines)
+        return unit.is_device or any(map(takes_disk, lines)) or (unmounts and not is_harmless)
     # While a mount is active, systemd has its source and options from the kernel, where a bind mount shows its disk.
     options: list[str] = []
     for file in unit.files:

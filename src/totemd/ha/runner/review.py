@@ -14,7 +14,8 @@ from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.observation import Observation, combine
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
-from totemd.ha.core.model.warning_kinds import UNSTARTABLE
+from totemd.ha.core.model.warning_kinds import UNFENCED, UNSTARTABLE
+from totemd.ha.core.placing.risks import accepts_second_copy
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.guests.qemu import lookout
@@ -43,6 +44,18 @@ def caveats(scope: Scope) -> Iterator[Condition]:
                 name,
                 f"{name} has KillMode={unit.kill_mode}, "
                 "but totemd-services will still kill any processes that remain after the unit stops",
+            )
+
+
+def unstoppable(scope: Scope, definition: Definition) -> Iterator[str]:
+    """Yield a refusal for each unit whose work outlasts even an orderly stop, so that no fencing helps."""
+    for name, member in scope.members.items():
+        unit = member.unit
+        is_stopped = unit.has_stop_command or unit.hands_to_engine or unit.payload
+        if unit.handover and unit.remains and not (is_stopped or accepts_second_copy(definition, name)):
+            yield (
+                f"nothing stops the work of {name} ({unit.handover}), so a move would start a second copy: "
+                f"give the unit an ExecStop=, or accept that with --acknowledge {UNFENCED}:{name}"
             )
 
 
@@ -113,6 +126,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
     wrappers = [unit.name for unit in members if unit.kind == "service"]
     faults = await in_thread(drivers.reviewable_faults, scope, active, abandon_on_cancel=True)
     hazards = [caveat.text for caveat in warnings.values() if caveat.kind in unsafe]
+    hazards += unstoppable(scope, definition)
     managed = map(handed_over.describe, scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.

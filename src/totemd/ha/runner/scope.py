@@ -92,7 +92,7 @@ class Scope:
                 missing=not member.unit.loaded,
                 escapes=bool(member.unit.handover),
                 needs_stop_command=member.unit.needs_stop_command
-                and not (member.unit.handover or self._only_follows(member.unit)),
+                and not (member.unit.hands_to_engine or self._only_follows(member.unit)),
                 outside_work=member.unit.handover or "",
             )
             for name, member in self.members.items()

@@ -190,6 +190,11 @@ class Unit:
         """Whether the unit may control something that killing its processes does not end."""
         return self.is_device or (self.remains and self.has_stop_command)
 
+    @property
+    def hands_to_engine(self) -> bool:
+        """Whether docker, podman or libvirt runs its payload, which the runner can stop and observe."""
+        return bool(self.handover and self.engine_lines)
+
     def load_problem(self) -> str:
         """Return why systemd cannot use the unit's file, or ""."""
         causes = {"not-found": "is not installed", "masked": "is masked"}

@@ -343,7 +343,7 @@ class SystemdWorkload:
         self._parts.units.supervised.name(() if self.is_withheld else self.definition.named_payloads)
 
     def _engine_noticed(self) -> None:
-        self.units = tuple(self._parts.units.managed())
+        self._describe_units()
         self._changed()
 
     def _vetted(self) -> None:

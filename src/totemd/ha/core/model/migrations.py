@@ -105,6 +105,9 @@ def as_judged_by(upgraded: Iterable[ManagedUnit], units: Iterable[ManagedUnit]) 
 
 def accepts(acknowledged: Collection[str], unit: ManagedUnit, *, is_fenced: bool) -> bool:
     """Return whether an acknowledgement of release 0.6 covers the reason for which a unit has the warning UNFENCED."""
+    # The other warnings have said nothing of a disk.
+    if unit.disk and not is_fenced and f"mount:{unit.name}" not in acknowledged:
+        return False
     covering = ["escapes"]
     if unit.may_return:
         # That one has never stood in for fencing.

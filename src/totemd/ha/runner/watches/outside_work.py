@@ -25,11 +25,11 @@ GRACE_S: Final = 1.0
 
 
 def _units_of(service: Watched) -> list[Unit]:
-    """Return the units that stay active without a process, and whose payload is not known in another way."""
+    """Return the units that hand work over or stay active without a process, unless their payload is known."""
     if service.definition.payloads:
         return []
     units = (member.unit for member in service.scope.members.values())
-    return [unit for unit in units if unit.remains and not (unit.payload or unit.vital)]
+    return [unit for unit in units if (unit.remains or unit.handover) and not (unit.payload or unit.vital)]
 
 
 class OutsideWork(ServiceSource):
