@@ -236,7 +236,7 @@ SERVICES = (
     ("move_service", "service move app --dry-run", f"POST {APP}/move?dry_run=true", {}, GUEST, runs_on("hake")),
     ("cancel_move", "service move app --cancel", f"DELETE {APP}/move", None, COPYING, holds(lambda _, app, v: app.definition.manner == "cancel" and app.node == "hake")),
     ("remove_service", "service remove app", f"DELETE {APP}?stop=true", None, RUNNING, IS_GONE),
-    ("acknowledge_warnings", "service acknowledge app", f"POST {APP}/acknowledge", {}, service(faults=["lingers"]), holds(lambda _, app, v: app.definition.acknowledged)),
+    ("acknowledge_warnings", "service acknowledge app kill-mode:nginx.service", f"POST {APP}/acknowledge", {"ids": ["kill-mode:nginx.service"]}, service(faults=["lingers"]), holds(lambda _, app, v: app.definition.acknowledged)),
     ("begin_maintenance", "service maintenance on", "PUT /maintenance", None, RUNNING, holds(lambda view, *_: view.snapshot.policy.maintenance)),
     ("end_maintenance", "service maintenance off", "DELETE /maintenance", None, service(before=lambda admin: admin.maintenance(on=True)), holds(lambda view, *_: not view.in_maintenance("app"))),
     ("begin_service_maintenance", "service maintenance on app", f"PUT {APP}/maintenance", None, RUNNING, holds(lambda _, app, v: app.definition.maintenance)),

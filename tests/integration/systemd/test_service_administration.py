@@ -21,7 +21,7 @@ UNITS = {
     "hollow.service": f"{WRAPPER}[Unit]\nWants=agent.service\n",
     "plain.service": f"{DAEMON}{INSTALL}Alias=nick.service\n",
     "front.service": f"{DAEMON}[Unit]\nRequires=plain.service\n",
-    "scoped.service": "[Service]\nExecStart=systemd-run --scope sleep infinity\n",
+    "handed.service": f"{WRAPPER}ExecStart=systemd-run sleep infinity\n",
     "sly.service": "[Service]\nEnvironment=TO=/sys/fs/cgroup/init.scope/cgroup.procs\n"
     "ExecStart=sh -c '(echo 0 >$$TO; exec sleep 4321) & exec sleep infinity'\n",
     "broken.service": "[Service]\nExecStart=sh -c 'echo bad line 7 in app.conf; sleep 0.3; exit 3'\nType=notify\n",
@@ -99,7 +99,7 @@ def has_marked_process(host):
         ("--unit login.service", "ssh would stop"),
         ("--unit agent --address 198.51.100.7/24", "no network interface"),
         ("--unit agent --unit agnet", "agnet.service is not installed"),
-        ("--unit scoped", "escapes its cgroup"),
+        ("--unit handed", "a move would start a second copy"),
         ("--unit hollow", "agent.service, which stays active on every node"),
     ],
 )
