@@ -39,8 +39,8 @@ def test_health_lists_the_service_from_the_first_node_on_and_older_standbys_leav
             health = site.shell("ling", "totemctl health --json", check=False)
             return {name for name in UNITS if f"unfenced:{name}" in health}
 
-        site.wait("health lists it", listed, 60)
-        assert listed() == {"data.service"}
+        # Only the upgraded runner can tell that the helper is harmless, and it has yet to report.
+        site.wait("health lists it alone", lambda: listed() == {"data.service"}, 60)
 
         def hosts_of(name):
             return [node for node in NAMES if site.node(node).property(name, "ActiveState") == "active"]
