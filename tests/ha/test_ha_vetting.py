@@ -34,8 +34,8 @@ class Host:
         self.admitted = []
         self.inventory = SimpleNamespace(admit=self.admitted.append)
         is_active = state is not State.STOPPED
-        self.service = SimpleNamespace(definition=WEB, state=state, is_active=is_active)
-        presence = SimpleNamespace(is_recorded=is_active)
+        self.service = SimpleNamespace(definition=WEB, state=state, is_active=state is State.RUNNING)
+        presence = SimpleNamespace(is_recorded=is_active, is_intact=is_active)
         parts = SimpleNamespace(name="web", host=self, resources=WEB.resources, presence=presence)
         self.vetting = Vetting(self.service, parts, self.changed)
 
@@ -87,14 +87,17 @@ async def test_the_failover_of_a_service_that_has_run_waits_for_no_examination(n
     assert (host.vetting.withholds, host.probed, host.conditions) == (False, [], [])
 
 
-async def test_an_owner_does_not_probe_its_own_address_with_another_prefix(nursery, autojump_clock):
-    host = Host(nursery, State.RUNNING)
+@pytest.mark.parametrize("state", [State.RUNNING, State.UNKNOWN])
+async def test_an_owner_does_not_probe_its_own_address_with_another_prefix(nursery, autojump_clock, state):
+    host = Host(nursery, state)
     host.service.definition = replace(WEB, resources=Resources(("a.service",), ("192.0.2.1/25", "192.0.2.2/25")))
     await host.read(HERE)
     assert host.probed == ["192.0.2.2/25"]
 
 
-@pytest.mark.parametrize(("state", "kind"), [(State.RUNNING, OBJECTION), (State.STOPPED, "address")])
+@pytest.mark.parametrize(
+    ("state", "kind"), [(State.RUNNING, OBJECTION), (State.UNKNOWN, OBJECTION), (State.STOPPED, "address")]
+)
 async def test_only_the_owner_of_a_running_service_objects_to_a_missing_interface(nursery, autojump_clock, state, kind):
     host = Host(nursery, state)
     host.service.definition = replace(WEB, resources=Resources(("a.service",), ("198.51.100.1/24",)))

@@ -11,6 +11,7 @@ from totemd.ha.core.local.check_times import Standbys
 from totemd.ha.core.local.mount_wait import Absence
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
+from totemd.ha.core.placing.risks import why_time_is_no_proof
 from totemd.ha.mounts import seal, table
 from totemd.ha.runner import escapes
 from totemd.ha.runner.activation import presence, starting
@@ -347,3 +348,23 @@ async def test_the_sight_of_an_engine_keeps_the_other_reasons_for_fencing(host, 
     workload.rescoped(edited(needs_fencing=False))
     workload._parts.units.supervised._noticed()
     assert workload.units[0].disk
+
+
+@pytest.mark.parametrize("cause", ["disk", "outside work"])
+async def test_a_new_runner_knows_why_the_copy_needs_fencing_until_it_has_stopped(host, autojump_clock, cause):
+    scope = scope_of("web.socket", "db.socket")
+    scope.start_order += scope.members
+    scope.members["web.socket"].unit.shares_storage = cause == "disk"
+    first = await host.manage("web.socket", scope)
+    await start(first, 100)
+    if cause == "outside work":
+        first._observer.outside_work.evidence = {"web.socket": "it has had tmux launched"}
+        first._results_changed()
+    host.systemd.active = set(scope.members)
+    edited = scope_of(*scope.members)
+    second = await host.manage("web.socket", edited, presence.read_leftovers()["web"], State.STRAY)
+    assert [unit.name for unit in second.units if why_time_is_no_proof(unit)] == ["web.socket"]
+    for state in host.systemd.states.values():
+        state.update("inactive", "dead", False)
+    await trio.sleep(2)
+    assert (second.state, any(map(why_time_is_no_proof, second.units))) == (State.STOPPED, False)

@@ -132,7 +132,8 @@ class Node(Workload):
 
     def workload(self, name, definition):
         workload = self.workloads.setdefault(name, Workload(self, name))
-        workload.resources = definition.resources
+        if not (workload.is_intact and workload.state is State.STRAY):
+            workload.resources = definition.resources
         return workload
 
     def write(self, path, data, if_version, done):

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from test_ha_crashes import crash
 from test_ha_decisions import RunnerWorld
 
 from totemd import __version__
@@ -163,6 +164,8 @@ def test_a_running_service_keeps_its_former_units_until_the_new_ones_can_start(u
     cluster.switch(3, on=False)
     cluster.edit(resources=Resources(units))
     cluster.change(acknowledged=("no-guard:4",))
+    assert (cluster.run(*LONG), owner.state, owner.resources.units) == ([], State.RUNNING, (A,))
+    crash(owner)
     assert (cluster.run(*LONG), owner.state, owner.resources.units) == ([], State.RUNNING, (A,))
     assert cluster.view().state("web") == (
         State.RUNNING,

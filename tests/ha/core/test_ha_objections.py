@@ -1,6 +1,7 @@
 """One node's objection to an unchecked definition holds the service back on all nodes (OWN-44)."""
 
 import pytest
+from test_ha_crashes import crash
 from test_ha_decisions import RunnerWorld, running
 from test_ha_readdressing import beside_s1, change, give_address_to_s1, resources
 
@@ -42,6 +43,8 @@ def test_a_running_service_keeps_its_address_while_its_node_objects_to_the_repla
     cluster.run()
     owner.probed = finding
     change(cluster, 2)
+    assert (cluster.run(200, 200), owner.state, owner.resources) == ([], State.RUNNING, resources(1))
+    crash(owner)
     assert (cluster.run(200, 200), owner.state, owner.resources) == ([], State.RUNNING, resources(1))
     assert cluster.record.ran_with.parts == resources(1).checksum
     assert finding.conditions[0].evidence in cluster.record.reason

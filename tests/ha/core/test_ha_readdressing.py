@@ -1,6 +1,7 @@
 """The addresses of a running service change without a restart (OWN-43)."""
 
 import pytest
+from test_ha_crashes import crash
 from test_ha_decisions import RunnerWorld, running
 
 from totemd.documents import encode
@@ -142,3 +143,22 @@ def test_otherwise_the_service_restarts(cause):
     hosts = [2] if cause == "replaced" else [1, 2]
     change(cluster, *hosts)
     assert (cluster.run(SILENT_RUNNER_WAIT_S + 5, 100), owner.resources) == ([1], resources(*hosts))
+
+
+def test_a_crash_of_the_runner_leaves_a_service_running_while_its_new_address_waits():
+    cluster, owner = running()
+    token = owner.token
+    cluster.nodes[2].probed = maybe_present("no answer")
+    change(cluster, 1)
+    cluster.run()
+    crash(owner)
+    assert (cluster.run(100, 100), owner.state, owner.resources) == ([], State.RUNNING, resources())
+    cluster.nodes[2].probed = CLEAR
+    assert (cluster.run(), owner.resources, owner.token) == ([], resources(1), token)
+
+
+def test_a_new_runner_restarts_a_service_whose_units_have_changed_meanwhile():
+    cluster, owner = running()
+    crash(owner)
+    cluster.change(resources=resources(unit="b.service"), revision=9)
+    assert (cluster.run(), owner.state, owner.resources) == ([1], State.RUNNING, resources(unit="b.service"))

@@ -142,11 +142,11 @@ class Deadman:
             await trio.sleep(RETRY_S)
         raise OSError(self.problem or "the dead man's switch was not ready in time")
 
-    async def take_over(self, last_deadline: float) -> None:
-        """Kill the earlier switch, once this one is ready or the inherited services' last deadline has passed."""
+    async def take_over(self) -> None:
+        """Kill the earlier switch once this one is ready. Otherwise it ends by itself, after the last deadline."""
         import trio
 
-        while self._has_predecessors() and clock() < last_deadline:
+        while self._has_predecessors():
             with suppress(OSError):
                 await self.confirm()
                 break

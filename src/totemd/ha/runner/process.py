@@ -507,8 +507,7 @@ class RunnerProcess:
 
     async def _take_over(self) -> None:
         """Relieve the earlier switch. Until now, this process could neither renew a deadline nor verify a stop."""
-        deadlines = [workload.deadline for workload in self._prepared.values()]
-        await self._deadman.take_over(max((one for one in deadlines if one < inf), default=-inf))
+        await self._deadman.take_over()
         self._watchdog.prolong()
         for name, leftover in self._leftovers.items():
             self._tasks.start_soon(self._clear_away, name, leftover)

@@ -57,7 +57,6 @@ class SystemdWorkload:
 
         self.state = State.UNKNOWN
         self.detail = ""
-        self.units: tuple[ManagedUnit, ...] = ()
         self.is_excused = False
         self.started_versions: tuple[int, ...] = ()
         self.overdue_s = 0.0
@@ -114,6 +113,10 @@ class SystemdWorkload:
     @property
     def resources(self) -> Resources:
         return self._parts.resources
+
+    @property
+    def units(self) -> tuple[ManagedUnit, ...]:
+        return self._parts.presence.units
 
     @property
     def observation(self) -> Observation:
@@ -378,8 +381,10 @@ class SystemdWorkload:
 
     def _describe_units(self) -> None:
         """Work out `units`, which decide whether a takeover needs fencing (OWN-14)."""
-        started = {unit.name: unit for unit in self.units} if self.is_active else {}
-        evidence = self._observer.outside_work.evidence
+        presence = self._parts.presence
+        inherited = presence.inherited_units
+        started = inherited | {unit.name: unit for unit in self.units if self.is_active}
+        evidence = {name: unit.outside_work for name, unit in inherited.items()} | self._observer.outside_work.evidence
         described = []
         for unit in self._parts.units.managed():
             # An edit of its file does not undo what a unit has set up.
@@ -387,7 +392,11 @@ class SystemdWorkload:
             needs_stop_command = unit.needs_stop_command or before.needs_stop_command
             current = replace(unit, disk=unit.disk or before.disk, needs_stop_command=needs_stop_command)
             described.append(escapes.with_evidence(current, evidence.get(unit.name, "")))
-        self.units = tuple(described)
+        is_news = tuple(described) != presence.units
+        presence.units = tuple(described)
+        if is_news and self.state in _ALIVE:
+            with suppress(OSError):
+                presence.record()
 
     def _interrupt(self, state: State) -> None:
         """End the present phase at the core's request."""

@@ -65,13 +65,12 @@ class Operation:
         stop = context.departure.steer(stop, context.own_record, may_migrate=may_migrate)
         if stop := stop or self._reason_to_restart(situation):
             context.begin_stop(stop)
-        elif is_readdressing(context):
-            if may_readdress(context):
-                context.workload.readdress()
         elif self._may_start(situation):
             self.is_queued = not self._has_turn()
             if not self.is_queued:
                 self._start()
+        elif is_readdressing(context) and may_readdress(context):
+            context.workload.readdress()
 
     def _reason_to_restart(self, situation: Situation) -> Stop | None:
         """Return a stop after which the service stays here, unless this has counted one failure too many."""
@@ -109,7 +108,10 @@ class Operation:
 
     def _may_start(self, situation: Situation) -> bool:
         context = self._context
-        if State.STARTING not in TRANSITIONS[context.state] or context.followed.problem or context.objection:
+        if State.STARTING not in TRANSITIONS[context.state] or context.followed.problem:
+            return False
+        # An outdated copy is taken over with its former parts, and the objection is to the new ones.
+        if context.objection and not context.is_outdated:
             return False
         if context.state in INACTIVE and not is_on_record(context):
             return False
@@ -137,7 +139,7 @@ class Operation:
         context = self._context
         assert context.own_record.owner == context.process.me
         assert context.timer.now < context.ownership.stop_at
-        assert not context.is_outdated
+        assert context.copy.is_taken_over or not context.is_outdated
         assert not blame.suspension(context), "OWN-30: the service is suspended"
         if context.must_continue:
             # Guests that continue have not had a restart that was requested during their move.

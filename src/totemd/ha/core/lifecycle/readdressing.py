@@ -9,9 +9,13 @@ from totemd.ownership.states import State
 from totemd.record import replace
 
 
+def _runs_outdated(context: Context) -> bool:
+    return context.is_outdated and (context.state in (State.RUNNING, State.PAUSED) or context.copy.is_taken_over)
+
+
 def is_readdressing(context: Context) -> bool:
     """Return whether the service goes on running although its addresses are outdated."""
-    if not context.is_outdated or context.state not in (State.RUNNING, State.PAUSED):
+    if not _runs_outdated(context):
         return False
     workload = context.workload
     return needs_no_restart(workload.resources, context.definition.resources, (unit.name for unit in workload.units))
@@ -19,7 +23,7 @@ def is_readdressing(context: Context) -> bool:
 
 def keeps_former_parts(context: Context) -> bool:
     """Return whether the restart for other parts is put off, because the start could not follow (OWN-44, OWN-45)."""
-    if not (context.is_outdated and context.state in (State.RUNNING, State.PAUSED)):
+    if not _runs_outdated(context):
         return False
     old = context.workload.resources
     new = context.definition.resources

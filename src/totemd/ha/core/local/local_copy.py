@@ -36,8 +36,8 @@ class LocalCopy:
         """Whether this host has started these units and addresses, and has kept the service since."""
         self.has_come_up = False
         """Whether the last start has succeeded."""
-        self._is_taken_over = False
-        """Whether it runs since an earlier runner has started it, and the history has yet to say so."""
+        self.is_taken_over = False
+        """Whether it runs since an earlier runner has started it, and this one has yet to see it up."""
         self.is_stop_forced = False
         """Whether the present stop is due to lost quorum or a shutdown, so that the host was being lost anyway."""
         self._last_stop_reason = ""
@@ -63,7 +63,7 @@ class LocalCopy:
         if state is State.RUNNING:
             self.has_come_up = True
         self._note_change(before)
-        self._is_taken_over &= state in (State.FOUND, State.STARTING)
+        self.is_taken_over &= state in (State.FOUND, State.STARTING)
         if state not in TOLD_TO_STOP:
             self.stop = None
 
@@ -72,7 +72,7 @@ class LocalCopy:
         has_stopped = was_active and self.state in INACTIVE
         has_halted = self.state is State.HALTED and not self.has_refused_move
         if self.state is State.RUNNING and before is not State.PAUSED:
-            event = "stayed" if self._is_taken_over else "started"
+            event = "stayed" if self.is_taken_over else "started"
             self._host.note(self._name, event, self.placed_reason + self.start_details)
         elif self.state is State.BLOCKED:
             self._host.note(self._name, "blocked", self.workload.detail)
@@ -113,7 +113,7 @@ class LocalCopy:
         if not self.has_started:
             self.entered_at = self._timer.now
         self.has_started = True
-        self._is_taken_over = True
+        self.is_taken_over = True
 
     def start(self, token: int) -> None:
         """Start what is not active yet, with the owner's fencing token."""

@@ -14,6 +14,8 @@ from totemd.ha.core.model.observation import (
     combine,
     present,
 )
+from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.placing.risks import why_time_is_no_proof
 from totemd.ha.deadlines import Deadline
 from totemd.ha.host_files import ServiceFiles, active_services, update
 from totemd.ha.mounts import table
@@ -25,7 +27,7 @@ from totemd.ha.runner.unit_group import UnitGroup
 from totemd.host.clock import clock
 from totemd.host.paths import path_exists
 from totemd.host.shortage.failures import unless_shortage
-from totemd.record import record
+from totemd.record import record, replace
 
 
 @record
@@ -37,21 +39,26 @@ class Leftover:
     deadline: Deadline | None
     escaped: tuple[tuple[str, int, int], ...] = ()
     """The processes in `footprint.escaped`, each after its unit. They can be found only while their parents live."""
+    units: tuple[ManagedUnit, ...] = ()
+    """Those that needed fencing. The reason may have been only observed, or be gone from an edited file."""
 
 
 def read_leftovers() -> dict[str, Leftover]:
     """Return all of them by service, or raise OSError. A service that was left out could be taken for stopped."""
     found = {}
     for name in active_services():
-        files, resources, deadline = ServiceFiles(name), None, None
-        escaped: tuple[tuple[str, int, int], ...] = ()
+        files = ServiceFiles(name)
+        left = Leftover(None, footprint.load(name), None)
         with suppress(FileNotFoundError, InvalidDocument, ValueError, TypeError):
-            stored = files.resources.read_bytes()
-            resources = decode(Resources, stored)
-            escaped = tuple((unit, pid, started) for unit, pid, started in json.loads(stored).get("escaped", ()))
+            text = files.resources.read_bytes()
+            left = replace(left, resources=decode(Resources, text))
+            stored = json.loads(text)
+            escaped = tuple((unit, pid, started) for unit, pid, started in stored.get("escaped", ()))
+            units = tuple(ManagedUnit(**unit) for unit in stored.get("needing_fencing", ()))
+            left = replace(left, escaped=escaped, units=units)
         with unless_shortage():
-            deadline = Deadline(files.deadline)
-        found[name] = Leftover(resources, footprint.load(name), deadline, escaped)
+            left = replace(left, deadline=Deadline(files.deadline))
+        found[name] = left
     return found
 
 
@@ -79,6 +86,9 @@ class Presence:
             group.escaped.setdefault(unit, {})[pid] = started
         self.files = ServiceFiles(self._name)
         self.recorded = leftover.footprint
+        self.units: tuple[ManagedUnit, ...] = ()
+        """See `Workload.units`."""
+        self.inherited_units = {unit.name: unit for unit in leftover.units}
         self.deadline = self._shared.at if self._shared else inf
         self.is_killed = False
         self.expired_at: float | None = None
@@ -114,8 +124,8 @@ class Presence:
         current = current._replace(disks=sorted({*current.disks, *(own - self._disks_of_host)}))
         self._deadman.watch(current, is_new=False)
         stored = asdict(self._resources) | {"footprint": current._asdict()}
-        if escaped := [(unit, *process) for unit, found in self.group.escaped.items() for process in found.items()]:
-            stored["escaped"] = escaped
+        stored["escaped"] = [(unit, *one) for unit, found in self.group.escaped.items() for one in found.items()]
+        stored["needing_fencing"] = [asdict(unit) for unit in self.units if why_time_is_no_proof(unit)]
         update(self.files.resources, json.dumps(stored))
         self.recorded = current
 
@@ -184,6 +194,7 @@ class Presence:
         self.addresses.remove()
         self.files.remove()
         self.group.escaped.clear()
+        self.inherited_units.clear()
         self._disks_of_host.clear()
         shared, self._shared = self._shared, None
         self.is_killed, self.recorded = False, Footprint(self._name)

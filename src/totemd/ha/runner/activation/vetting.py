@@ -15,7 +15,6 @@ from totemd.ha.core.model.warning_kinds import OBJECTION
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
 from totemd.ha.runner.boundary import keep_running
 from totemd.ownership.rules import OwnerRecord
-from totemd.ownership.states import State
 from totemd.record import replace
 
 RETRY_S: Final = 5.0
@@ -137,11 +136,11 @@ class Vetting:
 
     def _lacking(self, resources: Resources) -> list[str]:
         """Return the addresses that the service does not have on this host, with whichever prefix length."""
-        own = self._parts.resources.exclusive if self._service.is_active else set()
+        own = self._parts.resources.exclusive if self._parts.presence.is_recorded else set()
         return [one for one in resources.addresses if str(ip_interface(one).ip) not in own]
 
     def _note_result(self, question: _Question, found: tuple[Condition, ...]) -> None:
-        if found and self._service.state in (State.RUNNING, State.PAUSED):
+        if found and self._parts.presence.is_intact:
             # A mere bar, such as a missing interface, would let the owner give up what works for an unprobed address.
             found = replace(found[0], kind=OBJECTION), *found[1:]
         self._found = found
