@@ -5,12 +5,15 @@ from pathlib import Path
 import pytest
 import trio
 from hypothesis import given, strategies
+from unit_models import make_unit
 from watching import Watching, examined, watched
 
 from totemd.ha.core.model.conditions import Effect
 from totemd.ha.mounts import table
+from totemd.ha.runner import escapes
 from totemd.ha.runner.hazards import own_space
 from totemd.ha.runner.hazards.own_space import Level, OwnSpace, level_of
+from totemd.ha.runner.scope import Member, Role
 from totemd.host.mounts import Mount
 from totemd.ownership.states import State
 
@@ -97,6 +100,46 @@ def test_a_read_only_mount_or_one_without_inodes_is_not_full(disks):
     disks.set("b", available=0)
     disks.options["/srv/b"] = "ro,relatime"
     assert found() == []
+
+
+def test_cephfs_does_not_count_its_free_inodes(disks):
+    disks.set("a", inodes=12345, free_inodes=-1)
+    disks.set("b", inodes=0, free_inodes=-1, available=999)
+    assert found() == [("/srv/b is nearly out of space", False)]
+
+
+@pytest.mark.parametrize(
+    ("line", "paths"),
+    [
+        ("mount /dev/sdb /srv/a", ["/srv/a"]),
+        ("/bin/mount -t xfs LABEL=one '/srv/a/' && mount.nfs filer:/srv/other /srv/b", ["/srv/a", "/srv/b"]),
+        ("mountpoint -q /srv/other || mount /srv/b >/srv/other; ls /srv/other", ["/srv/b"]),
+        ("umount /srv/other; mount /srv/a", ["/srv/a"]),
+        ("mount --bind /srv/other /mnt; mount /srv/a", ["/srv/a"]),
+        ("mount -o remount,rw /srv/other", []),
+    ],
+)
+@pytest.mark.parametrize("is_script", [False, True])
+def test_a_disk_that_a_command_mounts_is_the_services_own(disks, line, paths, is_script):
+    disks.set("a", available=0)
+    disks.set("b", available=0)
+    script = disks.directory / "prepare"
+    script.write_text(f"#!/bin/sh\n{line}\n")
+    command = (str(script), ["prepare"]) if is_script else ("/bin/sh", ["sh", "-c", line])
+    unit = make_unit("disk.service", ExecStart=[command])
+    trio.run(escapes.examine, [unit])
+    service = watched("web.service", state=State.RUNNING)
+    service.scope.members[unit.name] = Member(unit, "", Role.WORKER)
+    assert OwnSpace().concerns(service) == bool(paths)
+    assert [one.id for one in examined(OwnSpace(), service).conditions] == [f"low-space:{path}" for path in paths]
+
+
+def test_disks_with_room_are_asked_less_often(disks):
+    source = OwnSpace()
+    for available, pause_s in ((5000, 30), (999, 10), (5000, 30)):
+        disks.set("b", available=available)
+        found(source)
+        assert source.pause_s() == pause_s <= source.valid_s / 2
 
 
 def test_a_warning_ends_only_well_above_its_limit(disks):

@@ -56,6 +56,7 @@ _TAKES_DISK: Final = re.compile(
     rf"""|(?:vgchange|lvchange){_WORDS}(?:-a|--activate)[ =]*[aesl]?y"""
     rf"""|(?:drbdadm|drbdsetup){_WORDS}primary|zpool{_WORDS}import|rbd{_WORDS}map|mdadm{_WORDS}(?:-A|--assemble))"""
 )
+_MOUNT: Final = re.compile(rf"{_COMMAND}mount(?:\.\w+)? [^;&|<>)]*")
 _SHELL: Final = re.compile(r"(^|/)(ba|da)?sh$")
 _LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
 
@@ -83,6 +84,7 @@ async def examine(units: Iterable[Unit]) -> None:
 
 def _read(unit: Unit) -> tuple[str, bool]:
     unit.engine_lines = _with_client(start_lines(unit))
+    unit.mounted_paths = tuple(path for line in start_lines(unit) for path in _mounted_paths(line))
     return predict(unit, _lines(_start_commands(unit))), os.path.exists(host_files.CLAIMS / unit.name)
 
 
@@ -94,6 +96,12 @@ def takes_disk(line: str) -> bool:
     """Return whether a line of a shell script mounts or activates what may be a shared disk."""
     # The search takes quadratic time at worst, and holds up the event loop.
     return bool(_TAKES_DISK.search(line[:LINE_LENGTH_MAX]))
+
+
+def _mounted_paths(line: str) -> Iterator[str]:
+    for command in filter(takes_disk, _MOUNT.findall(line)):
+        words = (word.strip("'\"") for word in command.split())
+        yield from (word.rstrip("/") for word in words if word.startswith("/"))
 
 
 def _shares_storage(unit: Unit) -> bool:

@@ -129,6 +129,8 @@ class Unit:
         is_remote = self.kind == "mount" and bool(re.match(r"//|[^/]*:", self.source))
         self.shares_storage = self.is_disk or is_remote
         """Whether two hosts could write to what it mounts or activates; completed by `escapes.examine`."""
+        self.mounted_paths: tuple[str, ...] = ()
+        """The paths that its start commands and their scripts give to `mount`; set by `escapes.examine`."""
         self.remains = bool(properties.get("RemainAfterExit"))
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
         self.start_timeout_s = _timeout_s(properties, "TimeoutStartUSec")

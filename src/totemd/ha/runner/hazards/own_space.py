@@ -10,6 +10,7 @@ from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.warning_kinds import LOW_SPACE
 from totemd.ha.mounts import table
 from totemd.ha.runner.sources.source import ServiceSource, Watched
+from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import block_devices
 from totemd.ownership.states import State
 
@@ -48,12 +49,16 @@ def _measure(path: str, stop: Event) -> dict[str, tuple[int, int]]:
     if done.status:
         raise OperatorError(f"{path} does not tell its free space")
     block_bytes, blocks, unused, available, inodes, free_inodes = map(int, done.output.split())
+    if free_inodes < 0:
+        # CephFS says so that it has no limit.
+        inodes = free_inodes = 0
     usable = blocks - unused + available
     return {"space": (available * block_bytes, usable * block_bytes), "inodes": (free_inodes, inodes)}
 
 
-def _measure_all(units: list[str], stop: Event) -> dict[str, dict[str, tuple[int, int]]]:
-    paths = block_devices.mount_points(units)
+def _measure_all(units: list[Unit], stop: Event) -> dict[str, dict[str, tuple[int, int]]]:
+    paths = block_devices.mount_points([unit.name for unit in units])
+    paths.update(path for unit in units for path in unit.mounted_paths)
     on_top = {mount.path: mount for mount in table.read() if mount.path in paths}
     writable = sorted(path for path, mount in on_top.items() if "rw" in mount.options.split(","))
     return {path: _measure(path, stop) for path in writable if not stop.is_set()}
@@ -61,7 +66,6 @@ def _measure_all(units: list[str], stop: Event) -> dict[str, dict[str, tuple[int
 
 class OwnSpace(ServiceSource):
     topic = "mounts"
-    interval_s = 10.0
 
     def __init__(self) -> None:
         self._levels: dict[tuple[str, str], Level] = {}
@@ -69,12 +73,18 @@ class OwnSpace(ServiceSource):
 
     def concerns(self, service: Watched) -> bool:
         is_up = service.state in (State.RUNNING, State.PAUSED)
-        return is_up and any(map(block_devices.may_mount, service.scope.members))
+        units = (member.unit for member in service.scope.members.values())
+        return is_up and any(unit.mounted_paths or block_devices.may_mount(unit.name) for unit in units)
+
+    def pause_s(self) -> float:
+        # Each look costs a process for each mount, and a node may have hundreds.
+        return 10.0 if any(self._levels.values()) else 30.0
 
     async def examine(self, service: Watched) -> list[Condition]:
+        units = [member.unit for member in service.scope.members.values()]
         stop = Event()
         try:
-            measured = await self.in_thread(_measure_all, list(service.scope.members), stop)
+            measured = await self.in_thread(_measure_all, units, stop)
         finally:
             # The scheduler cancels this as the service begins to stop.
             stop.set()

@@ -269,7 +269,9 @@ class DiskStep(Step):
         return self.cluster.shell(self.standby, "totemctl health 2>&1", check=False)
 
     def _await_health(self, text: str) -> None:
-        self.judge.wait("false ok", lambda: "" if text in self._health() else f"health does not say that {text}")
+        complaint = f"health does not say that {text}"
+        # A disk with room is examined every 30 s.
+        self.judge.wait("false ok", lambda: "" if text in self._health() else complaint, timeout_s=60)
 
     def other_id(self) -> None:
         """A standby gives the server's user another id. A drain must avoid it, and the server must fail there."""
