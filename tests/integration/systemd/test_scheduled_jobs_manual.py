@@ -23,14 +23,25 @@ SLOW_JOB = """\
 ExecStart=
 ExecStart=sh -c 'echo began >>/lab/out/runs; until test -e /run/finish; do sleep 0.2; done; echo ended >>/lab/out/runs'
 """
+STEP = """\
+[Service]
+Type=oneshot
+ExecStart=sh -c 'echo %N >>/lab/out/steps; until test -e /run/finish-steps; do sleep 0.2; done'
+"""
+INDIRECT = {
+    "batch.target": "[Unit]\nStopWhenUnneeded=yes\n",
+    "enabled.service": STEP + "[Install]\nWantedBy=batch.target\n",
+    "wrapper.service": "[Unit]\nWants=wanted.service\n[Service]\nType=oneshot\nExecStart=true\n",
+    "wanted.service": STEP,
+}
 
 
 class Site(BootedCluster):
     def ctl(self, command):
         return self.shell("tope", f"totemctl {command}")
 
-    def service(self):
-        return json.loads(self.shell("tope", "totemctl service status report --json", check=False))["services"][0]
+    def service(self, name="report"):
+        return json.loads(self.shell("tope", f"totemctl service status {name} --json", check=False))["services"][0]
 
     def result(self):
         return self.service()["timers"][0]["result"]
@@ -44,14 +55,14 @@ class Site(BootedCluster):
         # A repeated job would follow the timer's start at once.
         time.sleep(1)
 
-    def runs(self):
-        files = {host.name: host.out / "runs" for host in self.nodes}
+    def runs(self, file_name="runs"):
+        files = {host.name: host.out / file_name for host in self.nodes}
         return [(name, word) for name, file in files.items() if file.exists() for word in file.read_text().split()]
 
-    def begin_slow_job(self):
-        """Have the timer start a job on hake, which lasts until /run/finish exists."""
+    def schedule_slow_job(self, due_in_s):
+        """Start the service on hake, with a job that lasts until /run/finish exists."""
         self.ctl("service stop report")
-        due = time.time() + 12
+        due = time.time() + due_in_s
         for host in self.nodes:
             (host.out / "runs").unlink(missing_ok=True)
             host.path("/run/finish").unlink(missing_ok=True)
@@ -61,6 +72,9 @@ class Site(BootedCluster):
             host.write("/etc/systemd/system/report.timer.d/soon.conf", schedule)
             host.must("systemctl", "daemon-reload")
         self.ctl("service start report")
+
+    def begin_slow_job(self):
+        self.schedule_slow_job(12)
         self.wait("the job begins", lambda: self.runs() == [("hake", "began")])
 
 
@@ -118,6 +132,61 @@ def test_a_move_waits_for_the_job(site):
     site.wait_for_owner("ling")
     assert site.runs() == [("hake", "began"), ("hake", "ended")]
     assert (site.result(), site.warns()) == ("success", False)
+
+
+def test_a_drain_that_outlasts_its_limit_fails(site):
+    # systemd's own limit is longer, because it begins anew with each command.
+    limited = "[Service]\nTimeoutStartSec=5\nExecStart=\nExecStart=sh -c 'echo began >>/lab/out/runs'\n"
+    limited += "ExecStartPost=sleep 3\n" * 20
+    for host in site.nodes:
+        host.write("/etc/systemd/system/report.service.d/timeout.conf", limited)
+    site.begin_slow_job()
+    output = site.shell("tope", "totemctl node drain hake 2>&1; echo status $?")
+    site.ctl("node undrain hake")
+    for host in site.nodes:
+        host.path("/etc/systemd/system/report.service.d/timeout.conf").unlink()
+    assert "waits up to 5 s for report.service" in output
+    assert "has interrupted report.service" in output
+    assert "status 0" not in output
+    site.wait("health warns", lambda: site.result() == "interrupted" and site.warns())
+
+
+def test_a_job_in_maintenance_starts_late_and_once_after_a_restart_of_the_runner(site):
+    site.schedule_slow_job(3600)
+    site.ctl("service maintenance on report")
+    with faults.units_stopped(site.node("hake"), "totemd-services.path", "totemd-services.service"):
+        site.shell("hake", "touch /run/finish; systemctl start --no-block report.service; sleep 2")
+        assert site.runs() == []
+    site.wait("the job has run", lambda: site.runs() == [("hake", "began"), ("hake", "ended")])
+    site.wait("its end is recorded", lambda: site.result() == "success")
+    site.ctl("service maintenance off report")
+
+
+def test_the_units_that_a_job_pulls_in_are_a_part_of_its_run(site):
+    def results():
+        return [one["result"] for one in site.service("batch")["timers"]]
+
+    moment = time.strftime("%F %T UTC", time.gmtime(time.time() - 60))
+    schedule = f"[Timer]\nAccuracySec=1ms\nPersistent=true\nOnCalendar={moment}\nOnCalendar=2099-01-01\n"
+    timers = {"batch.timer": f"{schedule}Unit=batch.target\n", "wrapper.timer": schedule}
+    for host in site.nodes:
+        for name, text in (INDIRECT | timers).items():
+            host.write(f"/etc/systemd/system/{name}", text)
+        host.must("systemctl", "enable", "enabled.service")
+        # With an old stamp, a timer fires as soon as it starts.
+        host.must("mkdir", "-p", "/var/lib/systemd/timers")
+        host.must("touch", "-d", "yesterday", *(f"/var/lib/systemd/timers/stamp-{name}" for name in timers))
+    site.ctl("service add batch --unit batch.timer --unit wrapper.timer --prefer hake,ling")
+    once = [("hake", "enabled"), ("hake", "wanted")]
+    site.wait("both begin", lambda: sorted(site.runs("steps")) == once)
+    time.sleep(1)
+    assert results() == ["running"] * 2
+    site.shell("hake", "systemd-run --on-active=5 --timer-property=AccuracySec=1ms touch /run/finish-steps")
+    assert "waits up to 15 min" in site.ctl("service move batch ling 2>&1")
+    site.wait("ling drops the repeats", lambda: "No jobs" in site.shell("ling", "systemctl list-jobs"))
+    assert site.node("ling").property("batch.timer", "LastTriggerUSec")
+    assert (sorted(site.runs("steps")), results()) == (once, ["success"] * 2)
+    site.ctl("service remove batch")
 
 
 def test_a_stop_interrupts_the_job(site):
