@@ -368,3 +368,16 @@ async def test_a_new_runner_knows_why_the_copy_needs_fencing_until_it_has_stoppe
         state.update("inactive", "dead", False)
     await trio.sleep(2)
     assert (second.state, any(map(why_time_is_no_proof, second.units))) == (State.STOPPED, False)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_a_stop_command_that_an_edit_removes_counts_until_the_service_stops(host, autojump_clock, is_running):
+    workload = await host.manage("web.socket")
+    scope = edited(needs_fencing=False)
+    unit = scope.members["web.socket"].unit
+    unit.remains = unit.has_stop_command = True
+    workload.rescoped(scope)
+    if is_running:
+        await start(workload, 100)
+    workload.rescoped(edited(needs_fencing=False))
+    assert workload.units[0].needs_stop_command == is_running
