@@ -115,6 +115,13 @@ def test_a_late_run_with_the_wrong_id_does_not_turn_the_verdict_round(hosts):
     assert hosts.settle(owner=2) == {2: ["other-id:redis"]}
 
 
+@pytest.mark.parametrize("state", [State.STARTING, State.STOPPING])
+def test_a_start_that_fails_sets_no_id(hosts, state):
+    hosts.users[2]["redis"] = 999
+    hosts.examine(2, state)
+    assert hosts.settle(owner=1) == {2: ["other-id:redis"]}
+
+
 def test_the_ids_outlast_a_stop_the_runners_and_the_removal_of_their_first_node(hosts):
     hosts.users[2]["postgres"] = 999
     hosts.settle(owner=1)

@@ -9,12 +9,13 @@ from hypothesis import given, strategies
 from test_ha_qemu import RUNNING, Patched, store, world  # noqa: F401
 from test_ha_qemu_handover import TARGET, nodes  # noqa: F401
 
+from totemd.documents import encode
 from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Effect
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.runner.guests.qemu import accelerator, blueprint, hardware, reception, state
 from totemd.ha.runner.guests.qemu.process import Qemu, Refusal
-from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ha.runner.guests.qemu.settings import Hardware, Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.ha.runner.migrations import accelerator_in
 
@@ -199,6 +200,12 @@ def test_an_emulated_guest_that_the_previous_release_has_saved_stays_emulated(wo
         file.write(header.ljust(state.HEADER_BYTES))
     assert world.start()
     assert world.qemu.accelerator() == "tcg"
+
+
+def test_a_named_accelerator_overrules_what_the_cpu_implies(world):  # noqa: F811
+    named = Settings(("qemu",), hardware=Hardware(cpu=hardware.Cpu(("fpu",), (6, 44, 1))), accelerator="mshv")
+    world.files.put(RUNNING, encode(named))
+    assert blueprint.read(world, "vm") == named
 
 
 def test_the_identity_of_settings_is_that_of_the_previous_release():
