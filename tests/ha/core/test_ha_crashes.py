@@ -14,7 +14,7 @@ from totemd.ha.core.local.incidents import WARNING_S
 from totemd.ha.core.model.definitions import Policy
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.ports import Purpose
-from totemd.ownership.rules import AUTOMATIC, MANUAL, Terms
+from totemd.ownership.rules import AUTOMATIC, MANUAL, Contender, Terms
 from totemd.ownership.states import State
 from totemd.record import replace
 
@@ -82,6 +82,40 @@ def test_a_deadline_is_renewed_before_the_host_has_looked_and_the_record_keeps_i
     assert (cluster.record.state, cluster.record.terms.mode) == (State.UNKNOWN, mode)
     owner.state = State.STRAY
     assert (cluster.run(), owner.state, owner.token, owner.notes[-1][0]) == ([], State.RUNNING, token, "stayed")
+
+
+def store_record(cluster, **changes):
+    previous = cluster.snapshot.versions[f"{OWNERS}/web"]
+    cluster.put(f"{OWNERS}/web", encode(replace(cluster.record, previous=previous, **changes)))
+
+
+@pytest.mark.parametrize("state", [State.STOPPING, State.BLOCKED])
+def test_a_recorded_stop_gets_no_new_deadline_before_the_host_has_looked(state):
+    cluster, owner = running()
+    crash(owner)
+    store_record(cluster, state=state.value)
+    owner.state = State.UNKNOWN
+    deadline, record = owner.deadline, cluster.record
+    assert (cluster.run(3), owner.deadline, cluster.record) == ([], deadline, record)
+
+
+def test_a_new_runner_withdraws_an_intent_to_fence_before_the_host_has_looked():
+    cluster, owner = running(terms=Terms(30.0))
+    crash(owner)
+    store_record(cluster, fencer=cluster.nodes[2].me, fencer_s=1.0)
+    owner.state = State.UNKNOWN
+    cluster.run(10, 100)
+    assert (cluster.record.owner, cluster.record.fencer, cluster.record.fencer_s) == (owner.me, Contender(), 0.0)
+
+
+def test_the_first_write_of_a_new_runner_keeps_the_terms_of_what_is_active():
+    cluster, owner = running(terms=Terms(watchdog_s=5))
+    crash(owner)
+    owner.watchdog_error = "it is busy"
+    owner.is_slow = True
+    cluster.change(terms=Terms(watchdog_s=4))
+    cluster.run()
+    assert (cluster.record.owner, cluster.record.terms.watchdog_s) == (owner.me, 5)
 
 
 def test_a_copy_that_has_outlasted_its_grace_period_unseen_is_stopped():

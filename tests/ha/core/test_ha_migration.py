@@ -393,6 +393,14 @@ def test_a_change_interrupts_the_copy_or_is_carried_out_after_the_resume(change,
         assert site.record.terms.mode == FROZEN
 
 
+def test_a_guest_keeps_its_memory_if_the_runner_crashes_during_the_copy():
+    site = copying()
+    site.nodes[1].restart()
+    site.source.state = State.STRAY
+    site.run()
+    assert site.source.purpose is Purpose.SHUTDOWN
+
+
 def test_maintenance_does_not_leave_a_guest_on_a_host_that_has_begun_to_reboot():
     site = Site()
     site.reboot(1)
