@@ -86,7 +86,7 @@ class FakeWorkload:
     """
 
     detail = "exit status 1 \x1b[2J"
-    is_excused = is_intact = lacks_mount = False
+    is_excused = is_intact = is_recorded = lacks_mount = False
     running_job = None
     started_versions = ()
     abandoned = False

@@ -167,6 +167,19 @@ def test_a_stop_that_was_under_way_goes_on_under_a_renewed_deadline_and_watchdog
     assert cluster.run() == [2]
 
 
+@pytest.mark.parametrize("has_run_here", [False, True])
+def test_an_unexamined_service_keeps_the_watchdog_unfed_only_if_it_may_be_active(has_run_here):
+    cluster, owner = running(2, terms=Terms(watchdog_s=5))
+    cluster.change(target=2, request=1)
+    assert cluster.run() == [2]
+    fed_at = owner.fed_at
+    crash(owner)
+    owner.state = State.UNKNOWN
+    owner.token = int(has_run_here)
+    cluster.run(10, 50)
+    assert owner.fed_at == (fed_at if has_run_here else cluster.now)
+
+
 def test_the_watchdog_may_be_fed_without_the_runner_until_the_first_grace_period_ends():
     cluster, owner = running(2, terms=Terms(9.0, watchdog_s=5))
     assert owner.runner.feeds_until == cluster.now + 9

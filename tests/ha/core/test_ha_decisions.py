@@ -72,6 +72,10 @@ class Workload:
             self.node.runner.workload_changed(self.name)
 
     @property
+    def is_recorded(self):
+        return self.state is not State.STOPPED and (self.state is not State.UNKNOWN or bool(self.token))
+
+    @property
     def observation(self):
         if self.state is State.UNKNOWN:
             return UNEXAMINED

@@ -3,6 +3,7 @@
 import os
 import re
 import time
+from contextlib import ExitStack
 
 import pytest
 
@@ -13,6 +14,7 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ownership.rules import Terms
 from totemd_lab.booted import NAMES, BootedCluster
+from totemd_lab.builds import snapshot
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
@@ -70,7 +72,8 @@ def define(cluster):
 
 
 def test_hundreds_of_services():
-    with BootedCluster(NAMES, {"app@.service": APP}) as cluster:
+    # Without the bytecode of a snapshot, the next runner would compile its modules while the deadlines run.
+    with ExitStack() as stack, BootedCluster(NAMES, {"app@.service": APP}, image=snapshot(stack)) as cluster:
         cluster.create_cluster(NAMES, failure_timeout_s=5)
         define(cluster)
         before = reloads(cluster)

@@ -89,6 +89,10 @@ class Workload(Protocol):
         """Whether the service is FAILED and must move: a unit that someone had stopped stays down, or a disk hangs."""
 
     @property
+    def is_recorded(self) -> bool:
+        """Whether a runner has started or seen the service here, and not verified its stop. This needs no look."""
+
+    @property
     def is_intact(self) -> bool:
         """Whether a runner has started what is active, no stop of it has begun, and its deadline has not passed."""
 

@@ -16,10 +16,6 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 
-def _raise(_name: str, error: Exception) -> None:
-    raise error
-
-
 @record
 class Facilities:
     """The callbacks take the service's name."""
@@ -35,6 +31,8 @@ class Facilities:
     changed: Callable[[str], object]
     publish_log: Callable[[str, Sequence[str]], object]
     standbys: Callable[[str], Standbys]
+    note_bug: Callable[[str, Exception], object]
+    """Logs an unexpected exception, and shows it as a warning."""
     log: Callable[[str], object] = print
     note: Callable[[str, str, str], object] = print
     """Records an event and its text in the history."""
@@ -45,5 +43,3 @@ class Facilities:
     vetter: Vetter | None = None
     """Only an unchecked definition needs it."""
     is_virtual: bool = False
-    note_bug: Callable[[str, Exception], object] = _raise
-    """Logs an unexpected exception, and shows it as a warning."""

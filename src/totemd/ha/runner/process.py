@@ -217,6 +217,7 @@ class RunnerProcess:
             self._workload_changed,
             self._inquiries.publish_log,
             self._standbys,
+            self._note_bug,
             _log,
             self.note,
             self._partner,
@@ -224,7 +225,6 @@ class RunnerProcess:
             self._note_ending,
             Vetter(self._inventory, self._network, self._inquiries.cluster_version, tasks),
             is_virtual=is_virtual,
-            note_bug=self._note_bug,
         )
         self._files = Follower(
             DEFAULT_SOCKET,

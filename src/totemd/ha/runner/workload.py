@@ -130,6 +130,10 @@ class SystemdWorkload:
         return replace(self.exposed.exposure, exceeded_startup_s=self._overseer.history.exceeded_s)
 
     @property
+    def is_recorded(self) -> bool:
+        return self._parts.presence.is_recorded
+
+    @property
     def is_intact(self) -> bool:
         return self._parts.presence.is_intact
 

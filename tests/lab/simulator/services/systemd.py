@@ -222,6 +222,10 @@ class SimulatedWorkload:
         self.configure(definition)
 
     @property
+    def is_recorded(self) -> bool:
+        return self.state is not State.STOPPED
+
+    @property
     def is_intact(self) -> bool:
         return self._units.may_start and self._systemd.now < self._units.deadline
 

@@ -499,7 +499,7 @@ class Runner:
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.
         if not self._owns_watchdog and self._undefined <= self.services.keys():
             self._owns_watchdog = all(
-                one.stopped or one.ownership.token
+                one.ownership.token or not one.workload.is_recorded
                 for one in self.services.values()
                 if one.definition.terms.watchdog_s or ((found := one.ownership.record) and found.terms.watchdog_s)
             )
