@@ -236,6 +236,7 @@ def test_a_payload_is_named_without_a_restart_and_its_stop_is_announced(site):
 
 
 def test_the_payloads_of_removed_services_are_blocked_until_their_holds_go(site):
+    site.gather("ling", ["blog"])
     site.for_each("service remove {}", SERVICES)
     site.wait("the guards are gone", lambda: not site.shell("ling", "find /etc/systemd -name zz-totemd-service.conf"))
     assert "zz-totemd-hold" in site.shell("ling", "! virsh start mail 2>&1")
