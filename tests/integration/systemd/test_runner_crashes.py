@@ -105,6 +105,16 @@ def test_without_a_next_runner_each_service_ends_at_its_deadline_and_the_history
     judge.cluster.wait("both kills are known", lambda: history(judge, NAMES[1]).count("killed service") == kills + 2)
 
 
+@pytest.mark.parametrize("pause_s", [0, 7])
+def test_a_stop_of_the_runner_after_a_crash_moves_the_services_and_leaves_no_process(judge, pause_s):
+    host = judge.cluster.node(OWNER)
+    units = f"totemd-services.path {RUNNER}"
+    host.must("sh", "-ec", f"systemctl kill --signal=KILL {RUNNER}; sleep {pause_s}; systemctl stop {units}")
+    judge.wait_running(others(OWNER))
+    judge.cluster.wait("the switch has exited", lambda: not host.pids(RUNNER))
+    host.must("systemctl", "start", *units.split())
+
+
 def test_a_runner_that_comes_back_without_quorum_leaves_the_deadlines_in_force(judge):
     host = judge.cluster.node(OWNER)
     with faults.cut_off(judge.cluster, host):
