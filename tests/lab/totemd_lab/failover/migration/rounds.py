@@ -15,6 +15,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from totemd_lab.booted import NAMES, Image, others
+from totemd_lab.failover import crashes
 from totemd_lab.failover.migration.disturbances import DISTURBANCES, MIGRATION_TIMEOUT_S, PHASES, Missed
 from totemd_lab.failover.migration.hosts import GuestHosts
 from totemd_lab.failover.migration.moves import Move
@@ -176,6 +177,9 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
     first_report = len(hosts.reports()) - 1
     disturbance = DISTURBANCES[event.case.name]
     say(f"{event.case}, from {source} to {target}")
+    # After three crashes, a node would not be ready for ten minutes.
+    for name in (source, target):
+        crashes.forget(hosts.node(name))
     began = time.time()
     with ExitStack() as stack:
         move = Move(stack, hosts, source, target)
