@@ -18,6 +18,7 @@ UNITS = {
     "tmux.service": "[Service]\nType=forking\nExecStart=tmux new-session -d -s main sh\n",
     "window.service": f"{ONESHOT}ExecStart=tmux new-window -d -t main: 'sleep 7001'\n",
     "typed.service": f"{ONESHOT}ExecStart=tmux send-keys -t main:0 'sleep 7002 &' Enter\n",
+    "waits.service": "[Service]\nExecStart=systemd-run --wait sleep 7003\n",
     "route.service": f"{ONESHOT}ExecStart=sh -c 'sleep 1; ip route replace 198.18.0.0/24 dev eth0'\n",
     # Launches programs, forks jobs as cron does, and starts units.
     "busy.service": "[Service]\nExecStart=sh -c 'for n in $$(seq 300); do sleep 30 & (sleep 31; true) & "
@@ -40,23 +41,23 @@ def test_work_in_tmux_needs_fencing_and_gets_no_second_copy_while_a_route_needs_
             return set(re.findall(r"unfenced:(\w+)\.service", status))
 
         def workers(host):
-            return site.shell(host, "pgrep --exact --full 'sleep 700[12]'", check=False).split()
+            return site.shell(host, "pgrep --exact --full '(/.*/)?sleep 700[123]'", check=False).split()
 
-        for name in ("route", "window", "typed"):
+        for name in ("waits", "route", "window", "typed"):
             site.shell("hake", f"totemctl service add {name} --unit {name}.service --allow hake,ling --prefer hake")
-        site.wait("both have the warning", lambda: warned() >= {"window", "typed"}, 30)
-        assert warned() == {"window", "typed"}
+        site.wait("they have the warning", lambda: warned() >= {"waits", "window", "typed"}, 30)
+        assert warned() == {"waits", "window", "typed"}
 
         before = workers("hake")
-        assert len(before) == 2
+        assert len(before) == 3
         assert "typed.service has work outside" in " ".join(site.shell("tope", "totemctl health", check=False).split())
-        for name in ("window", "typed"):
+        for name in ("waits", "window", "typed"):
             site.shell("hake", f"totemctl service move {name} ling --no-wait")
 
         def held_back():
             return site.shell("tope", "totemctl service status", check=False).count("has outlasted its stop")
 
-        site.wait("both moves wait", lambda: held_back() >= 2, 30)
+        site.wait("the moves wait", lambda: held_back() >= 3, 30)
         time.sleep(3)
         assert (workers("hake"), workers("ling")) == (before, [])
 
@@ -64,4 +65,4 @@ def test_work_in_tmux_needs_fencing_and_gets_no_second_copy_while_a_route_needs_
         site.wait("the accepted copy runs", lambda: len(workers("ling")) == 1, 30)
         assert workers("hake") == before
         site.shell("hake", f"kill {' '.join(before)}")
-        site.wait("the other move ends with the process", lambda: len(workers("ling")) == 2, 30)
+        site.wait("the other moves end with the processes", lambda: len(workers("ling")) == 3, 30)
