@@ -18,6 +18,7 @@ from totemd.client.files import FileEntry
 from totemd.documents import encode
 from totemd.elapsed import ClockSettings
 from totemd.errors import OperatorError
+from totemd.ha import host_files
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.runner.guests.qemu import (
@@ -184,6 +185,7 @@ class World:
         monkeypatch.setattr(lifecycle.Qemu, "launch", self._launch)
         monkeypatch.setattr(settings.shutil, "which", lambda program: program == "kvm")
         monkeypatch.setattr(state, "os", Patched(os, fsync=self.fsync))
+        monkeypatch.setattr(host_files, "os", state.os)
         monkeypatch.setattr(runs, "_RETRY_S", 0)
         monkeypatch.setattr(hardware, "read_machine", lambda qemu: "pc-q35-7.2")
         monkeypatch.setattr(hardware, "read_cpu", lambda qemu: hardware.Cpu())
