@@ -14,6 +14,12 @@ from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
+# Lines of the previous release's tutorial that a safety fix has made untrue. The changelog has the new behaviour.
+OUTDATED = (
+    "Its units stay stopped. To run them by hand, on one node: systemctl start nginx.service",
+    "Units that are enabled will start at boot again, on every node.",
+)
+
 
 class Reader:
     """Types a tutorial's commands, and does what its prose asks for."""
@@ -65,6 +71,8 @@ def test_the_tutorial_builds_a_cluster_and_moves_nginx_without_an_overlap(tutori
     # A later release prints every line that an earlier one has shown, and may add lines between them.
     matches = Step.is_within if tutorials == ROOT / "docs" else Step.abridges
     printed = steps(tutorials / "tutorial-admin.md")
+    for step in printed:
+        step.shown[:] = [line for line in step.shown if line not in OUTDATED]
     with ExitStack() as stack:
         cluster = WebServers(stack)
         for host in cluster.nodes:
@@ -81,9 +89,10 @@ def test_the_tutorial_builds_a_cluster_and_moves_nginx_without_an_overlap(tutori
             assert cluster.node(name).property("nginx", "ActiveState") == "inactive"
             assert "192.0.2.10" not in cluster.shell(name, "ip address")
         # The cluster no longer controls the unit.
+        [advice] = re.findall(r"by hand, on one node: (.*)", reader.outputs["totemctl service remove web"])
         cluster.wait(
             "nginx can be started by hand",
-            lambda: "hello" in cluster.shell("tope", "systemctl start nginx; curl -s http://127.0.0.1/", check=False),
+            lambda: "hello" in cluster.shell("tope", f"{advice}; curl -s http://127.0.0.1/", check=False),
         )
         # With only one service, nothing else would show that its removal has crashed a runner.
         for name in NAMES:
