@@ -129,9 +129,11 @@ def test_a_job_is_not_repeated_in_moves_between_the_releases(tmp_path):
         # Each target has been the owner before, and so has an old stamp of its own.
         judge.command("ling", f"totemctl service move {service.name} ling")
         for target in ("hake", "ling", "hake"):
-            ended = len(jobs.logged(judge, "ended"))
-            judge.wait("not running", lambda ended=ended: "no run" * (len(jobs.logged(judge, "ended")) == ended), 45)
+            ended = len(jobs.logged(judge.cluster, "ended"))
+            judge.wait(
+                "not running", lambda ended=ended: "no run" * (len(jobs.logged(judge.cluster, "ended")) == ended), 45
+            )
             judge.command("ling", f"totemctl service move {service.name} {target}")
             judge.watch(3)
-            jobs.check(judge)
-        assert {host for _, host in jobs.logged(judge, "ended")} == {"hake", "ling"}
+            jobs.check(judge.cluster)
+        assert {host for _, host in jobs.logged(judge.cluster, "ended")} == {"hake", "ling"}

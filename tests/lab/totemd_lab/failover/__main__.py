@@ -1,7 +1,7 @@
 """Run generated services and events on booted hosts, and judge them from outside. Needs root.
 
 Each round has the next seed and a new cluster, and ends at its first violation. Exits with 1 if any round fails.
-A scheduled job logs its runs meanwhile. In two rounds of four,
+A scheduled job logs its runs meanwhile, also with --disk, --latent and --host-tools. In two rounds of four,
 hosts have their own disks and run out of memory, tasks or descriptors.
 With --disk, each round instead has one of these servers on a shared disk, and a client that writes to it.
 With --management, each round combines console, firewall, witness, services and changed nodes, sends operations through
@@ -69,7 +69,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--release", default="", metavar="COMMIT", help="run this commit instead of the work tree")
     shortages = f"{{{','.join(pressure.SHORTAGES)}}}[-on-standby][+FAULT], with the faults {', '.join(pressure.FAULTS)}"
     parser.add_argument("--management", action="store_true", help="combine features, operations and a restore")
-    modes = f"with --disk: {', '.join(DISK_STEPS)}; with --management: {', '.join(MANAGEMENT_STEPS)}"
+    modes = f"with --disk: {', '.join([*DISK_STEPS, *jobs.EVENTS])}; with --management: {', '.join(MANAGEMENT_STEPS)}"
     tools = f"let the hosts' own tools act on all workloads, or on some of: {', '.join(WORKLOADS)}"
     parser.add_argument("--host-tools", nargs="*", choices=[*WORKLOADS, PAYLOADS], metavar="NAME", help=tools)
     modes += f"; with --host-tools: {', '.join(TOOL_STEPS)}; with --latent: {', '.join(latent_rounds.EVENTS)}"
@@ -121,7 +121,7 @@ def _parse() -> argparse.Namespace:
         _check_latent(parser, arguments)
         return arguments
     plain = [*STEPS, *jobs.EVENTS, *pressure.EVENTS]
-    suited = MANAGEMENT_STEPS if arguments.management else DISK_STEPS if arguments.disk else plain
+    suited = MANAGEMENT_STEPS if arguments.management else [*DISK_STEPS, *jobs.EVENTS] if arguments.disk else plain
     with_tools = arguments.host_tools is not None
     if with_tools:
         suited = TOOL_STEPS

@@ -6,11 +6,11 @@ No period may have two runs, in any event. In the events here, each has one comp
 import json
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 
 from totemd_lab import faults
-from totemd_lab.booted import NAMES, others
+from totemd_lab.booted import NAMES, BootedCluster, others
 from totemd_lab.failover.graphs import DAEMON, Service
 from totemd_lab.judges.services import Judge, Violation
 
@@ -28,30 +28,55 @@ ExecStart=sh -c 'began=$$(date +%%s); echo began $$began; sleep {RUN_S}; echo en
 _SANDBOXES = ("", "User=nobody\n", "User=nobody\nProtectSystem=strict\nTemporaryFileSystem=/run\n")
 
 
-def draw_service(random: Random) -> Service:
-    """Draw a service whose job is due every PERIOD_S, by one calendar, two of them, or two timers."""
+def draw_files(random: Random) -> dict[str, str]:
+    """Draw the units of a job that is due every PERIOD_S, by one calendar, two of them, or two timers."""
     halves = ["OnCalendar=*:*:0\n", f"OnCalendar=*:*:{PERIOD_S}\n"]
     calendars = random.choice(([f"OnCalendar=*:*:0/{PERIOD_S}\n"], ["".join(halves)], halves))
     settings = f"Unit={NAME}.service\nAccuracySec=1ms\n"
     settings += random.choice(("", "Persistent=true\n")) + random.choice(("", "RandomizedDelaySec=500ms\n"))
     timers = {f"{NAME}{number}.timer": f"[Timer]\n{text}{settings}" for number, text in enumerate(calendars)}
-    files = {"ledger.service": DAEMON, f"{NAME}.service": _JOB + random.choice(_SANDBOXES), **timers}
-    return Service(NAME, listed=["ledger.service", *timers], workers=["ledger.service"], files=files)
+    return {f"{NAME}.service": _JOB + random.choice(_SANDBOXES), **timers}
 
 
-def logged(judge: Judge, word: str) -> list[tuple[int, str]]:
+def timers_in(files: Iterable[str]) -> list[str]:
+    return [name for name in files if name.endswith(".timer")]
+
+
+def attach(service: Service, random: Random) -> Service:
+    """Give a service the job, and return it."""
+    files = draw_files(random)
+    service.files |= files
+    service.listed = [*service.listed, *timers_in(files)]
+    return service
+
+
+def draw_service(random: Random) -> Service:
+    units = ["ledger.service"]
+    return attach(Service(NAME, listed=units, workers=units, files={units[0]: DAEMON}), random)
+
+
+def logged(cluster: BootedCluster, word: str) -> list[tuple[int, str]]:
     """Return when and where each run began that has logged this word."""
     found = []
-    for host in judge.cluster.nodes:
+    for host in cluster.nodes:
         file = host.out / "invoices"
         lines = map(str.split, file.read_text().splitlines() if file.exists() else ())
         found += [(int(line[1]), host.name) for line in lines if len(line) == 2 and line[0] == word]
     return sorted(found)
 
 
-def check(judge: Judge) -> None:
+def has_logged(cluster: BootedCluster, word: str, since: int) -> bool:
+    return any(began >= since for began, _ in logged(cluster, word))
+
+
+def next_due() -> int:
+    """Return the next moment at which the job is due, with some seconds to prepare for it."""
+    return (int(time.time() + 3) // PERIOD_S + 1) * PERIOD_S
+
+
+def check(cluster: BootedCluster) -> None:
     """Raise Violation if a period has had two runs."""
-    runs = logged(judge, "began")
+    runs = logged(cluster, "began")
     counts = Counter(began // PERIOD_S for began, _ in runs)
     for period, count in counts.items():
         # A run that is caught up in the last moment may begin in the next period.
@@ -70,7 +95,7 @@ class Episode:
         self._owner = judge.owner(service)
         self._host = judge.cluster.node(self._owner)
         self._witness = others(self._owner)[0]
-        self._due = (int(time.time() + 3) // PERIOD_S + 1) * PERIOD_S
+        self._due = next_due()
 
     def cut_before_due(self) -> None:
         """The owner's timer still fires."""
@@ -115,7 +140,7 @@ class Episode:
         self._cluster.wait_for_member(self._owner)
 
     def _has(self, word: str) -> bool:
-        return any(began >= self._due for began, _ in logged(self._judge, word))
+        return has_logged(self._cluster, word, self._due)
 
     def _wait_for_run(self) -> None:
         self._judge.watch(self._due - time.time())
@@ -132,15 +157,15 @@ class Episode:
         self._judge.wait_running(nodes or others(self._owner), ask=self._witness)
         is_in_time = time.time() < self._due + PERIOD_S - 2 * RUN_S
         while is_in_time:
-            check(self._judge)
+            check(self._cluster)
             if self._has("ended") or (may_be_interrupted and self._is_named()):
                 break
             if time.time() > self._due + PERIOD_S - 1:
-                raise Violation("lost run", f"no run has ended since {self._due}: {logged(self._judge, 'began')}")
+                raise Violation("lost run", f"no run has ended since {self._due}: {logged(self._cluster, 'began')}")
             self._judge.watch(0.5)
         # A repeat would follow the start of the timer at once.
         self._judge.watch(2)
-        check(self._judge)
+        check(self._cluster)
 
 
 EVENTS: dict[str, Callable[[Episode], None]] = {

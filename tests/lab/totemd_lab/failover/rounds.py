@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from totemd_lab.booted import Image
-from totemd_lab.failover import graphs, jobs, pressure, steps
+from totemd_lab.failover import absences, graphs, jobs, pressure, steps
 from totemd_lab.failover.debian import MANAGERS, DebianServers
 from totemd_lab.judges.services import Judge
 
@@ -38,7 +38,8 @@ def draw(
 
     An even seed and its successor share all kinds of event between them. Every fifth seed has a crowd of slow services.
     A scheduled job runs beside the other services, unless only other `events` are asked for.
-    A round that is `starved` has mostly pressure events instead, a power cut, a mount and a check command.
+    A round that is `starved` has mostly pressure events instead, a mount and a check command.
+    It also has a power cut, a change while a host is off, and crashes of the runner.
     """
     random = Random(seed)
     job_events = [event for event in events if event in jobs.EVENTS] if events else [*jobs.EVENTS][seed % 2 :: 2]
@@ -47,6 +48,7 @@ def draw(
     if starved:
         drawn_shapes = list(dict.fromkeys([random.choice(("mount", "listed-mount")), *drawn_shapes]))
         mixed = [*pressure.draw_events(random), "power-off", random.choice(list(steps.STEPS))]
+        mixed.append([*absences.EVENTS][seed % len(absences.EVENTS)])
         mixed.append("crash-loop" if seed % 2 else "kill-runner")
         events = events or random.sample(mixed, len(mixed))
     chosen = list(dict.fromkeys(shapes)) or drawn_shapes
@@ -116,5 +118,5 @@ def play(
                 pressure.apply(judge, event, service, random, figures or pressure.Figures())
             else:
                 steps.apply(judge, event, service, random)
-            jobs.check(judge)
+            jobs.check(judge.cluster)
     return len(drawn.events)

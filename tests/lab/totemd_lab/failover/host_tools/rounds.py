@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 
 from totemd_lab.booted import NAMES
+from totemd_lab.failover import jobs
 from totemd_lab.failover.host_tools.engines import BYSTANDERS
 from totemd_lab.failover.host_tools.judge import BYSTANDER, INTERVAL_S, HostJudge, Tally
 from totemd_lab.failover.host_tools.site import Fencing, Site
@@ -20,6 +21,8 @@ from totemd_lab.judges.services import Violation
 
 PAYLOADS = "payloads"
 """Stands for PAYLOAD_WORKLOADS, in short rounds."""
+_FURTHER_EVENTS = (("cut-before-due", "kill-runner", "crash-loop"), ("add-while-off",))
+"""What the first workloads of each short round meet as well."""
 
 
 @dataclass(frozen=True)
@@ -61,14 +64,14 @@ def _fencing(seed: int) -> Fencing:
 def _draw_payloads(seed: int, events: Sequence[str]) -> Round:
     """Give each workload one event: its hardest for the seeds 0 to 3, and then any. Two seeds share the workloads."""
     random = Random(seed)
+    shares = iter(_FURTHER_EVENTS)
     planned = {}
     for name in PAYLOAD_WORKLOADS[(seed + seed // 2) % 2 :: 2]:
         workload = WORKLOADS[name]
         possible = [event for event in STEPS if applies(event, workload)]
         drawn = workload.hardest_event if seed < 4 else random.choice(possible)
-        # The first workload of each round also meets crashes of the runner.
-        crashes = [] if planned else ["kill-runner", "crash-loop"]
-        if suited := [event for event in events or [drawn, *crashes] if event in possible]:
+        further = next(shares, ())
+        if suited := [event for event in events or [drawn, *further] if event in possible]:
             planned[name] = suited
     return Round(seed, _fencing(seed), planned)
 
@@ -102,15 +105,20 @@ def _play_episode(site: Site, drawn: Round, workload: Workload, tally: Tally, de
             programs |= {BYSTANDER + name: pattern for name, pattern in BYSTANDERS.items()}
         holders = Holders(stack, NAMES, INTERVAL_S, programs)
         judge = HostJudge(site, holders, workload.name, {workload.name, *workload.parts}, tally)
-        episode = Episode(site, judge, workload)
+        events = drawn.events[workload.name]
+        job_files = jobs.draw_files(Random(f"{drawn.seed}/jobs")) if "cut-before-due" in events else {}
+        if job_files:
+            site.install_units(job_files)
+        episode = Episode(site, judge, workload, jobs.timers_in(job_files))
         try:
             for node in NAMES:
                 judge.await_bystanders(node, [BYSTANDER + name for name in workload.bystanders])
-            for index, event in enumerate(drawn.events[workload.name]):
+            for index, event in enumerate(events):
                 if time.monotonic() < deadline:
                     tally.events[event] += 1
                     tally.workloads[workload.name] += 1
                     episode.apply(event, Random(f"{drawn.seed}/{workload.name}/{index}"))
+                    jobs.check(site)
             episode.remove()
         finally:
             # A reset or a second copy explains any other failure.

@@ -1,13 +1,13 @@
 """What the hosts' tools, faults and mistakes do to a service. Each step leaves all hosts up and connected."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from random import Random
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
-from totemd_lab.failover import crashes
+from totemd_lab.failover import crashes, jobs
 from totemd_lab.failover.host_tools.disk import APT, PACKAGE
 from totemd_lab.failover.host_tools.engines import IDLE, LATE, Engine
 from totemd_lab.failover.host_tools.judge import BYSTANDER, PATIENCE_S, HostJudge
@@ -47,7 +47,9 @@ done"""
 class Episode:
     """The life of one workload's service, from `service add` to `service remove`."""
 
-    def __init__(self, site: Site, judge: HostJudge, workload: Workload) -> None:
+    def __init__(self, site: Site, judge: HostJudge, workload: Workload, timers: Sequence[str] = ()) -> None:
+        """`timers` are those of the lab's scheduled job, if the service is to have it."""
+        self._timers = timers
         self._site = site
         self._judge = judge
         self._workload = workload
@@ -78,7 +80,7 @@ class Episode:
         return f"totemctl service {verb} {self._workload.name} {options} --timeout 150"
 
     def _add_command(self) -> str:
-        options = [_OPTIONS, *(f"--unit {unit}" for unit in self._workload.units)]
+        options = [_OPTIONS, *(f"--unit {unit}" for unit in (*self._workload.units, *self._timers))]
         if self._site.fencing is Fencing.WATCHDOG:
             options.append(f"--watchdog {WATCHDOG_S}")
         if self._workload.is_named:
@@ -161,6 +163,37 @@ class Episode:
         host = self._site.node(self._owner)
         with self._judge.faulty(self._owner, may_be_reset=needs_power_off), faults.cut_off(self._site, host):
             self._judge.wait_running(without=self._owner)
+
+    def cut_before_due(self) -> None:
+        """The owner's timer still fires. The job must run on the next owner."""
+        due = jobs.next_due()
+        time.sleep(due - 1 - time.time())
+        self.cut()
+        self._judge.wait("lost run", lambda: "" if jobs.has_logged(self._site, "ended", due) else "no run has ended")
+
+    def add_while_off(self) -> None:
+        """A host that has the units enabled is off. The command may refuse, and that host's boot must add no copy."""
+        node = self._standby
+        units = " ".join(self._workload.units)
+        self._site.everywhere("rm -f /etc/systemd/system/*.d/zz-totemd-hold.*; systemctl daemon-reload")
+        self._judge.command(f"systemctl add-wants multi-user.target {units}", node)
+        self._site.node(node).flush()
+        name = "" if self._workload.is_named else f"--payload {self._workload.payload}"
+        command = f"{self._add_command()} {name}"
+        with self._judge.absent(node), self._judge.restarting(node):
+            self._site.power_off(self._site.node(node))
+            self._site.wait_for_member(self._owner, others(node))
+            self._judge.command("totemctl files wait")
+            refusal = self._judge.attempt(command)
+            if refusal and "--acknowledge no-guard:" not in refusal:
+                raise Violation("command failed", refusal)
+            self._site.switch_on(node)
+            self._await_autostart(node)
+        self._site.wait_for_runner(node)
+        if refusal:
+            self._judge.command(command)
+        self._is_added = True
+        self._judge.command(f"cd /etc/systemd/system/multi-user.target.wants; rm {units}", node)
 
     def kill_runner(self) -> None:
         """Neither the payload nor, with a watchdog, its host may notice."""
@@ -396,7 +429,10 @@ class Episode:
             self._judge.watch(READY_LAG_S, until=lambda: self._standby not in self._judge.ready())
 
 
-_BEFORE_ADD = (Episode.wrong_parameter, Episode.missing_program, Episode.early_power_cut, Episode.coincidence)
+_BEFORE_ADD = (
+    *(Episode.wrong_parameter, Episode.missing_program, Episode.early_power_cut, Episode.coincidence),
+    Episode.add_while_off,
+)
 STEPS: dict[str, Callable[[Episode], None]] = {
     method.__name__.replace("_", "-"): method
     for method in (
@@ -404,7 +440,7 @@ STEPS: dict[str, Callable[[Episode], None]] = {
         *(Episode.stop_and_start, Episode.restart_supervisor, Episode.reinstall_server, Episode.needrestart),
         *(Episode.timer_restarts, Episode.timer_elapses, Episode.apt_upgrade, Episode.apt_reinstall),
         *(Episode.apt_remove, Episode.wrong_edit, Episode.lose_program, *_BEFORE_ADD),
-        *(Episode.kill_runner, Episode.crash_loop),
+        *(Episode.kill_runner, Episode.crash_loop, Episode.cut_before_due),
         *(Episode.slow_owner_move, Episode.slow_owner_cut, Episode.slow_standby),
     )
 }
@@ -417,6 +453,8 @@ def applies(event: str, workload: Workload) -> bool:
             return bool(workload.supervisor)
         case "early-power-cut" | "coincidence" | "slow-owner-move" | "slow-owner-cut" | "slow-standby":
             return bool(workload.engine)
+        case "add-while-off":
+            return bool(workload.payload)
         case "reinstall-server":
             return bool(workload.package)
         case "timer-elapses":

@@ -11,6 +11,8 @@ USAGE_ERROR = 64
 SHORT_NOW = "service_failover.overcommitted"
 _ABOUT_LOAD = ("latency", "daemon_warnings", "ring_stability")
 """Checks that fail on a busy machine, or after several power cuts."""
+_FAILED_JOB = "service_work.job"
+"""It outlasts the fault that has interrupted a run, and predicts nothing."""
 
 
 def ask(host: BootedNode, command: str) -> tuple[int, dict[str, Any]]:
@@ -36,6 +38,7 @@ class Reading:
         services = ask(host, "service status")[1].get("services", ())
         checks = ask(host, "health")[1]["checks"]
         problems = [one for one in checks if one["result"] in ("failed", "unknown") and one["id"] not in _ABOUT_LOAD]
+        problems = [one for one in problems if one.get("code") != _FAILED_JOB]
         return cls({service["name"]: service for service in services}, problems)
 
     def state(self, service: str) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 from totemd_lab.booted import NAMES, Image
-from totemd_lab.failover import absences
+from totemd_lab.failover import absences, jobs
 from totemd_lab.failover.graphs import Service
 from totemd_lab.failover.latent import changes, faults
 from totemd_lab.failover.latent.judge import PredictionJudge, Tally
@@ -19,7 +19,9 @@ from totemd_lab.failover.rounds import judged
 from totemd_lab.judges.services import Violation
 
 _REDEFINITIONS = [*changes.EVENTS, *absences.EVENTS]
-EVENTS = [*STEPS, *_REDEFINITIONS]
+_JOB_EVENTS = [event for event in jobs.EVENTS if not event.startswith("power-off")]
+"""The others would leave a host without its uplink. The job meets the power cuts of the episodes instead."""
+EVENTS = [*STEPS, *_REDEFINITIONS, *_JOB_EVENTS]
 HELP = (
     "compare predictions with outcomes under all latent faults, or under these: KIND[@PLACE][+KIND[@PLACE]], "
     f"with the kinds {', '.join(faults.KINDS)}, and the places {', '.join(faults.PLACES)}"
@@ -39,7 +41,7 @@ class Round:
     seed: int
     services: list[Service]
     episodes: list[tuple[str, str]]
-    """The faults and the event of each. A change of definitions has no fault."""
+    """The faults and the event of each. A change of definitions, and an event of the job, have no fault."""
 
     @property
     def needs_disks(self) -> bool:
@@ -50,6 +52,7 @@ def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> R
     """Draw a round. `chosen` faults and `events` replace what the seed would choose. Raises ValueError.
 
     Three successive seeds share all kinds of fault, and eight all changes of definitions.
+    The first service has a scheduled job, unless only other faults or `events` are asked for.
     """
     random = Random(seed)
     # The first two share a host, so that one failure moves both.
@@ -59,16 +62,18 @@ def draw(seed: int, chosen: Sequence[str] = (), events: Sequence[str] = ()) -> R
         preference = f"--prefer {home}" if number < 2 else ""
         services.append(server(number, f"--memory {SERVICE_GIB}G {preference} {_CHECKS[(seed + number) % 3]}"))
     steps = [event for event in events if event in STEPS]
-    redefinitions = [event for event in events if event not in STEPS]
+    faultless = [event for event in events if event not in STEPS]
     if not (chosen or events):
-        redefinitions = _share(_REDEFINITIONS, seed, _CHANGES_IN_A_ROUND)
+        faultless = [_JOB_EVENTS[seed % len(_JOB_EVENTS)], *_share(_REDEFINITIONS, seed, _CHANGES_IN_A_ROUND)]
+    if set(faultless) & set(_JOB_EVENTS):
+        jobs.attach(services[0], Random(f"{seed}/jobs"))
     if not chosen and (steps or not events):
         chosen = _draw_kinds(seed, random)
     episodes = []
     for name in chosen:
         for event in steps or [random.choice(_USUAL_EVENTS)]:
             episodes.append((faults.draw(random, name), event))
-    return Round(seed, services, episodes + [("", event) for event in redefinitions])
+    return Round(seed, services, episodes + [("", event) for event in faultless])
 
 
 def _share(names: list[str], seed: int, count: int) -> list[str]:
@@ -103,6 +108,7 @@ def play(drawn: Round, image: Image, tally: Tally, deadline: float = inf, eviden
                 if time.monotonic() > deadline:
                     return index
                 _play_episode(judge, drawn, index, fault_name, event)
+                jobs.check(judge.site)
         except Violation as violation:
             tally.violations[violation.kind] += 1
             raise
@@ -115,8 +121,12 @@ def _play_episode(judge: PredictionJudge, drawn: Round, index: int, fault_name: 
     if event in STEPS:
         judge.tally.faults.update(word.partition("@")[0] for word in fault_name.split("+"))
         Episode(judge, drawn.services[index % len(drawn.services)], random).play(fault_name, event)
+    elif event in _JOB_EVENTS:
+        jobs.apply(judge.safety, event, drawn.services[0])
+        judge.await_normal()
     elif event in absences.EVENTS:
-        _play_absence(judge, random.choice(drawn.services), random.choice(NAMES), event)
+        # These events remove a service, and with it the record of its job.
+        _play_absence(judge, random.choice(drawn.services[1:]), random.choice(NAMES), event)
     else:
         changes.Redefinition(judge, random).play(event)
 

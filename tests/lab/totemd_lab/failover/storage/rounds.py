@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from totemd_lab.booted import Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
+from totemd_lab.failover import jobs
 from totemd_lab.failover.graphs import DAEMON, Service
 from totemd_lab.failover.rounds import judged
 from totemd_lab.failover.storage.servers import ADDRESS, DATA, SERVERS, Server
@@ -37,6 +38,8 @@ class Round:
     requires_mount: bool
     """Whether the server pulls in the mount unit. Otherwise that is enabled, and the service lists it."""
     events: list[Event]
+    scheduled: Service | None
+    """A service with a job, which meets all events."""
 
 
 def draw(
@@ -49,6 +52,7 @@ def draw(
     """Draw a round. The other arguments replace what the seed would choose.
 
     The servers take turns. An even seed and its successor share all kinds of event, and the next two swap their shares.
+    A scheduled job runs beside the server, and has the first event, unless only other `events` are asked for.
     """
     random, share = Random(seed), (seed + seed // 2) % 2
     names = Random(seed // 4).sample(list(STEPS), len(STEPS))[share::2]
@@ -58,7 +62,10 @@ def draw(
         hand = list(itertools.islice(deck, random.choice((0, 1, 2, 3, 5))))
         seconds = random.choice((0, 0, random.randint(1, 12)))
         drawn.append(Event(name, hand if users is None else users, seconds if stop_s is None else stop_s))
-    return Round(seed, servers[seed % len(servers)], _OPTIONS[seed % 3], seed % 4 >= 2, drawn)
+    if not events:
+        drawn.insert(0, Event([*jobs.EVENTS][seed % len(jobs.EVENTS)], (), 0))
+    scheduled = jobs.draw_service(random) if any(event.name in jobs.EVENTS for event in drawn) else None
+    return Round(seed, servers[seed % len(servers)], _OPTIONS[seed % 3], seed % 4 >= 2, drawn, scheduled)
 
 
 def play(drawn: Round, image: Image, deadline: float = inf, evidence: Path | None = None) -> int:
@@ -69,10 +76,18 @@ def play(drawn: Round, image: Image, deadline: float = inf, evidence: Path | Non
         server = SERVERS[drawn.server](stack, judge.cluster)
         data = DiskJudge(stack, judge, disk, server, _describe(drawn, server))
         _add(judge, data.service)
+        if drawn.scheduled:
+            judge.add([drawn.scheduled])
         data.settle()
         played = 0
         for event in itertools.takewhile(lambda _: time.monotonic() < deadline, drawn.events):
-            apply(data, *event, Random(f"{drawn.seed}/{played}"))
+            if event.name in jobs.EVENTS:
+                assert drawn.scheduled
+                jobs.apply(judge, event.name, drawn.scheduled)
+                data.settle()
+            else:
+                apply(data, *event, Random(f"{drawn.seed}/{played}"))
+            jobs.check(judge.cluster)
             played += 1
         # Checks the file system, and reads the writes from a new mount.
         apply(data, "stop", (), 0, Random(drawn.seed))
