@@ -189,7 +189,8 @@ class Episode:
                 raise Violation("command failed", refusal)
             self._site.switch_on(node)
             self._await_autostart(node)
-        self._site.wait_for_runner(node)
+        self._site.wait_for_member(node)
+        self._judge.command("totemctl files wait", node)
         if refusal:
             self._judge.command(command)
         self._is_added = True
