@@ -5,6 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from totemd_lab.builds import snapshot
+from totemd_lab.failover import jobs
 from totemd_lab.failover.graphs import SHAPES
 from totemd_lab.failover.rounds import draw, play
 from totemd_lab.failover.steps import STEPS
@@ -27,7 +28,7 @@ def test_a_short_round_has_no_violation(present, tmp_path):
 
 
 def test_the_seeds_cover_all_events():
-    assert {event for seed in SEEDS for event, _ in draw(seed).events} == set(STEPS)
+    assert {event for seed in SEEDS for event, _ in draw(seed).events} == {*STEPS, *jobs.EVENTS}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
