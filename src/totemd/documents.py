@@ -56,6 +56,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "stopped_for_handover",
     "unfenced_disk",
     "unloadable_runs",
+    "used_mount",
     "was_present",
 )
 """Fields that are written only if they are set.

@@ -184,7 +184,7 @@ def test_the_wait_lasts_while_an_absent_owner_has_the_giver(cluster):
     assert cluster.definitions.keys() == {"web", "db"}
 
 
-@pytest.mark.parametrize("cure", ['payload = "docker:a"', 'acknowledge = "unfenced:web.service"'])
+@pytest.mark.parametrize("cure", ['payload = "docker:a"', 'acknowledge = "unfenced:web.service/engine"'])
 def test_a_unit_that_has_used_an_engine_needs_a_name_in_its_next_service_too(cluster, cure):
     edit_record(cluster, "web", pinned_to=1, pinned_by=("other.service", "web.service"))
     cluster.refuses(SWAPPED, "web.service .*--payload", prune=True)

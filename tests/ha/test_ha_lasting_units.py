@@ -7,7 +7,7 @@ import trio
 from unit_models import make_unit
 
 from totemd.ha.core.model.definitions import Definition, Resources
-from totemd.ha.core.placing.risks import Machine, Proof, required_proof, why_time_is_no_proof
+from totemd.ha.core.placing.risks import Machine, Proof, reasons_of, required_proof
 from totemd.ha.runner import escapes, review
 from totemd.ha.runner.scope import Request, resolve
 from totemd.ha.runner.watches import watchdog_watch
@@ -35,7 +35,7 @@ def examined(units, listed=("app.service",)):
 
 
 def needing_fencing(units, listed=("app.service",)):
-    return [unit.name for unit in examined(units, listed).managed if why_time_is_no_proof(unit)]
+    return [unit.name for unit in examined(units, listed).managed if reasons_of(unit)]
 
 
 @pytest.mark.parametrize(
@@ -176,8 +176,8 @@ def test_a_virtual_hosts_watchdog_fences_no_stop_command_but_that_of_a_container
 @pytest.mark.parametrize(
     ("start", "changes", "accepted", "is_refused"),
     [
-        ("/bin/systemctl start worker", {}, "unfenced:other.service", True),
-        ("/bin/systemctl start worker", {}, "unfenced:app.service", False),
+        ("/bin/systemctl start worker", {}, "unfenced:other.service/outside-work", True),
+        ("/bin/systemctl start worker", {}, "unfenced:app.service/outside-work", False),
         ("/bin/systemctl start worker", UNDONE, "", False),
         ("/usr/bin/systemd-run --scope worker", {"Type": "simple", "RemainAfterExit": False}, "", False),
         pytest.param("/usr/bin/docker start web", {}, "", False, id="the runner stops a named container"),

@@ -170,8 +170,9 @@ def test_the_finding_outlasts_the_stop_ends_with_the_process_and_spares_a_unit_t
         assert holds_others_back()
         service.unit_states["app.service"].update("inactive", "dead", has_job=False)
         service = replace(service, state=State.STOPPED)
-        assert holds_others_back("unfenced:route.service")
-        assert not holds_others_back("unfenced:app.service")
+        assert holds_others_back("unfenced:route.service/outside-work")
+        assert holds_others_back("unfenced:app.service/stop-command")
+        assert not holds_others_back("unfenced:app.service/outside-work")
         assert source.pause_s() == source.interval_s
         worker.terminate()
     assert worker.returncode == -signal.SIGTERM

@@ -354,7 +354,7 @@ def test_each_unit_that_uses_an_engine_needs_a_name_or_its_own_acknowledgement()
     units = tuple(ManagedUnit(name, may_return=True, engine_use=text) for name, text in uses.items())
     cluster._assess = lambda _: Assessment(units=units)
     cluster.refuses(WEB, "a.service needs --payload .* runs `docker start`: --payload docker:a")
-    cluster.refuses(WEB + 'acknowledge = "unfenced:a.service"', "b.service needs --payload")
+    cluster.refuses(WEB + 'acknowledge = "unfenced:a.service/engine"', "b.service needs --payload")
     assert cluster.apply(WEB + 'payload = "docker:a"') == {"web": "start"}
 
 

@@ -76,11 +76,11 @@ def test_health_lists_what_loses_its_takeover_while_the_owner_has_release_0_6_an
     view = during_upgrade(units, former, acknowledged=("stop-command:a.service",))
     [(nodeids, text)] = findings(view)
     assert nodeids == (1, 2)
-    assert "ends b.service" in text
+    assert "b.service is ended" in text
     assert "`totemctl service set db --watchdog SECONDS`" in text
     for row in rows(view):
         shown = [(one.id, one.acknowledged) for one in row.warnings]
-        assert shown == [("unfenced:a.service", True), ("unfenced:b.service", False)]
+        assert shown == [("unfenced:a.service/stop-command", True), ("unfenced:b.service/stop-command", False)]
     assert not findings(during_upgrade(units, former, allow=(1,)))
     assert not findings(during_upgrade(units, former, started=False))
 
@@ -101,7 +101,8 @@ def test_work_that_release_0_6_has_found_outside_a_unit_counts_for_that_unit():
     view = during_upgrade(
         units, (Condition("outside-work", "b.service", "text"), Condition("oneshot", "a.service", ""))
     )
-    assert [[one.id for one in row.warnings] for row in rows(view)] == [["oneshot:a.service", "unfenced:b.service"], []]
+    shown = [[one.id for one in row.warnings] for row in rows(view)]
+    assert shown == [["oneshot:a.service", "unfenced:b.service/outside-work"], []]
 
 
 @pytest.mark.parametrize("is_virtual", [False, True])
@@ -137,6 +138,22 @@ def test_warnings_are_accepted_and_taken_back_only_by_name(monkeypatch):
     assert acknowledged("unfenced:b.mount") == ("mount:a.mount", "oneshot:a.mount", "unfenced:b.mount")
     assert acknowledged("unfenced:a.mount", undo=True) == ("oneshot:a.mount",)
     assert acknowledged(undo=True) == ()
+
+
+def test_an_id_needs_the_unit_s_reasons_and_its_undoing_takes_back_all_of_them(monkeypatch):
+    units = ManagedUnit("a.service", disk=True, escapes=True), ManagedUnit("b.service", disk=True)
+    before = "escapes:a.service", "unfenced:a.service/disk", "unfenced:b.service/disk"
+    view = during_upgrade(units, acknowledged=before, terms=Terms(watchdog_s=5))
+    monkeypatch.setattr(
+        View, "service", lambda *_: SimpleNamespace(nodes=rows(view), definition=view.snapshot.definitions["db"])
+    )
+    written = {}
+    monkeypatch.setattr(Access, "write", lambda _, decide, **options: written.update(decide(view)))
+    for vague in ("unfenced:a.service", "unfenced:b.service/engine"):
+        with pytest.raises(Refused):
+            Admin(None, None).acknowledge("db", [vague])
+    Admin(None, None).acknowledge("db", ["unfenced:a.service/disk/outside-work"], undo=True)
+    assert written[f"{DEFINITIONS}/db"].acknowledged == before[2:]
 
 
 def test_for_release_0_6_a_disk_stays_listed_until_an_allowed_node_has_examined_the_new_units():

@@ -11,7 +11,7 @@ from totemd.ha.core.local.check_times import Standbys
 from totemd.ha.core.local.mount_wait import Absence
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
-from totemd.ha.core.placing.risks import why_time_is_no_proof
+from totemd.ha.core.placing.risks import reasons_of
 from totemd.ha.mounts import seal, table
 from totemd.ha.runner import escapes
 from totemd.ha.runner.activation import presence, starting
@@ -350,7 +350,7 @@ async def test_the_sight_of_an_engine_keeps_the_other_reasons_for_fencing(host, 
     assert workload.units[0].disk
 
 
-@pytest.mark.parametrize("cause", ["disk", "outside work"])
+@pytest.mark.parametrize("cause", ["disk", "used disk", "outside work"])
 async def test_a_new_runner_knows_why_the_copy_needs_fencing_until_it_has_stopped(host, autojump_clock, cause):
     scope = scope_of("web.socket", "db.socket")
     scope.start_order += scope.members
@@ -359,15 +359,17 @@ async def test_a_new_runner_knows_why_the_copy_needs_fencing_until_it_has_stoppe
     await start(first, 100)
     if cause == "outside work":
         first._observer.outside_work.evidence = {"web.socket": "it has had tmux launched"}
-        first._results_changed()
+    elif cause == "used disk":
+        first._observer.used_disks.found = {"web.socket": "/srv/data"}
+    first._results_changed()
     host.systemd.active = set(scope.members)
     edited = scope_of(*scope.members)
     second = await host.manage("web.socket", edited, presence.read_leftovers()["web"], State.STRAY)
-    assert [unit.name for unit in second.units if why_time_is_no_proof(unit)] == ["web.socket"]
+    assert [unit.name for unit in second.units if reasons_of(unit)] == ["web.socket"]
     for state in host.systemd.states.values():
         state.update("inactive", "dead", False)
     await trio.sleep(2)
-    assert (second.state, any(map(why_time_is_no_proof, second.units))) == (State.STOPPED, False)
+    assert (second.state, any(map(reasons_of, second.units))) == (State.STOPPED, False)
 
 
 @pytest.mark.parametrize("is_running", [False, True])

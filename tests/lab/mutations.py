@@ -90,7 +90,7 @@ from totemd.ha.core.lifecycle.waits import StopWait
 from totemd.ha.core.node.daemon_restart import DaemonRestart
 from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.node.shutdown import Shutdown as RunnerShutdown
-from totemd.ha.core.placing.risks import required_proof, why_time_is_no_proof
+from totemd.ha.core.placing.risks import reasons_of, required_proof
 from totemd.ha.core.placing.suspension import kept_by_owner
 from totemd.ha.core.power.fencing import Fencer
 from totemd.ha.core.power.switching import joint_answer
@@ -1616,7 +1616,7 @@ MUTATIONS = (
     ),
     _ownership(
         "a payload that escapes its unit is taken over (OWN-14)",
-        why_time_is_no_proof,
+        reasons_of,
         "if unit.escapes",
         "if False",
         "escapes",
@@ -1664,7 +1664,7 @@ MUTATIONS = (
     ),
     _ownership(
         "a guest is taken over by time (OWN-22)",
-        why_time_is_no_proof,
+        reasons_of,
         "payload is Payload.GUEST",
         "False",
         "fence-second",

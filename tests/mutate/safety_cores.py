@@ -113,6 +113,7 @@ CORES = {
         "client/test_client_election.py",
     ),
     "jobs": Core("ha/runner/activation/jobs.py", "ha/test_ha_jobs.py"),
+    "used-disks": Core("ha/runner/watches/used_disks.py", "ha/test_ha_used_disks.py"),
     "sources": Core("ha/runner/sources", "ha/test_ha_sources.py ha"),
     "units": Core(
         "ha/runner/scope.py ha/runner/patience.py",

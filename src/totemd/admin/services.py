@@ -227,7 +227,7 @@ def risk_ids(acknowledge: str | None) -> tuple[str, ...]:
     """Split the argument `acknowledge`. Raise CommandError if a part cannot be the id of a warning."""
     ids = tuple(word.strip() for word in acknowledge.split(",")) if acknowledge else ()
     for one in ids:
-        if not re.fullmatch(r"[a-z-]{1,40}:[!-~]{1,255}", one):
+        if not re.fullmatch(r"[a-z-]{1,40}:[!-~]{1,300}", one):
             raise CommandError(f"--acknowledge takes the id of a warning, like unfenced:UNIT, not {one!r}", "invalid")
     return ids
 

@@ -741,7 +741,10 @@ def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[S
 
 def shown_units(units: Iterable[ManagedUnit]) -> tuple[ManagedUnit, ...]:
     """Return a node's managed units in printable form."""
-    return tuple(replace(one, name=printable(one.name), origin=printable(one.origin)) for one in units)
+    return tuple(
+        replace(one, name=printable(one.name), origin=printable(one.origin), used_mount=printable(one.used_mount))
+        for one in units
+    )
 
 
 def by_text(texts: Iterable[tuple[str, str]], listing: Callable[[list[str]], str] = abbreviated) -> list[str]:

@@ -245,9 +245,9 @@ def test_maintenance_of_one_service_leaves_the_others_alone(site):
 def test_acknowledged_warnings_are_shown_but_healthy(site):
     site.hake.faults.update(("lingers", "escapes"))
     added = site.ctl(ADD).err
-    assert added.count("[kill-mode:nginx.service]") == added.count("[unfenced:nginx.service]") == 1
-    assert "kill-mode:nginx.service, unfenced:nginx.service" in site.ctl("service acknowledge web", 1).err
-    site.changes("service acknowledge web unfenced:nginx.service")
+    assert added.count("[kill-mode:nginx.service]") == added.count("[unfenced:nginx.service/outside-work]") == 1
+    assert "kill-mode:nginx.service, unfenced:nginx.service/outside-work" in site.ctl("service acknowledge web", 1).err
+    site.changes("service acknowledge web unfenced:nginx.service/outside-work")
     assert "leaves processes behind" in failover_concerns(site)[0]
     assert [site.changes("service acknowledge web kill-mode:nginx.service") for _ in range(2)] == [True, False]
     retry_until("health is OK", lambda: not failover_concerns(site))
@@ -257,7 +257,7 @@ def test_acknowledged_warnings_are_shown_but_healthy(site):
     site.wait_for("has work outside")
     assert failover_concerns(site)
     site.hake.halt()
-    site.wait_for("unfenced:nginx.service`; if hake is powered off")
+    site.wait_for("unfenced:nginx.service/outside-work`; if hake is powered off")
 
 
 def test_a_paused_service_is_waiting(site):

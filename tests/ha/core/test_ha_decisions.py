@@ -538,7 +538,11 @@ def test_a_report_is_bounded(text):
 
 @pytest.mark.parametrize(
     ("settings", "mode"),
-    [({}, MANUAL), ({"acknowledged": ("unfenced:a",)}, AUTOMATIC), ({"terms": Terms(watchdog_s=5)}, AUTOMATIC)],
+    [
+        ({}, MANUAL),
+        ({"acknowledged": ("unfenced:a/outside-work",)}, AUTOMATIC),
+        ({"terms": Terms(watchdog_s=5)}, AUTOMATIC),
+    ],
 )
 def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(settings, mode):
     cluster, owner = running()

@@ -139,8 +139,8 @@ def test_a_payload_that_returns_at_boot_pins_its_service_beyond_a_release_until_
     site.owner.leave()
     site.change(started=True)
     site.assert_nothing_happens(30)
-    assert "totemctl service acknowledge web unfenced:a" in site.placement.eligibility.obstacle(2)
-    site.change(acknowledged=("unfenced:a",))
+    assert "totemctl service acknowledge web unfenced:a/engine" in site.placement.eligibility.obstacle(2)
+    site.change(acknowledged=("unfenced:a/engine",))
     assert site.run(5) == [2]
 
 

@@ -1,6 +1,6 @@
 """What a standby needs before it takes a service from a lost owner (OWN-14, OWN-22)."""
 
-from itertools import permutations, product
+from itertools import combinations, permutations, product
 
 import pytest
 from test_ha_decisions import running
@@ -31,7 +31,7 @@ def defined(*units, **settings):
     ("unit", "reason", "may_have_disk"),
     [
         (DISK, "a.mount has a disk", True),
-        (UNDONE, "only its stop command ends b.service", True),
+        (UNDONE, "b.service is ended only by its stop command", True),
         (ESCAPING, "(it is started with su)", False),
         (ManagedUnit("b.service", escapes=True), "(another program runs its payload)", False),
         (ManagedUnit("ha-ocf@b.service"), "its agent", True),
@@ -41,10 +41,10 @@ def defined(*units, **settings):
     ],
 )
 def test_a_unit_that_outlasts_a_kill_needs_fencing_or_its_own_acceptance(unit, reason, may_have_disk):
-    own = f"unfenced:{unit.name}"
+    own = f"unfenced:{unit.name}" + "/outside-work" * unit.escapes + "/stop-command" * unit.needs_stop_command
     both = False, True
     for watchdog_s, accepted, fencing, has_device, is_virtual in product(
-        (0, 5), (own, "unfenced:a.service"), ("auto", "power", "none"), both, both
+        (0, 5), (own, own.replace(unit.name, "a.service")), ("auto", "power", "none"), both, both
     ):
         definition = defined(terms=Terms(watchdog_s=watchdog_s), acknowledged=(accepted,), fencing=fencing)
         machine = Machine(has_device, is_virtual)
@@ -97,8 +97,32 @@ def test_no_fencing_helps_against_a_payload_without_a_name(settings):
         assert required_proof(defined(), units, Machine()) is Proof.ADMINISTRATOR_DESPITE_FENCING
     text = why_unfenced("web", defined(**settings), [UNNAMED], Machine(True))
     assert ("has no guard" in text, "--payload" in text, "fence set" in text) == (True, True, False)
-    accepted = defined(acknowledged=("unfenced:b.service",))
-    assert required_proof(accepted, [UNNAMED], Machine()) is Proof.TIME
+    accepted = defined(acknowledged=("unfenced:b.service/engine",))
+    assert required_proof(accepted, [UNNAMED], Machine()) is Proof.ADMINISTRATOR
+    assert "fence set" in why_unfenced("web", accepted, [UNNAMED], Machine())
+    assert required_proof(accepted, [UNNAMED], Machine(True)) is Proof.POWER_OFF
+
+
+def test_the_printed_id_accepts_the_reasons_that_were_shown_and_no_later_one():
+    fields = "may_return", "disk", "escapes", "needs_stop_command"
+    subsets = [set(chosen) for size in range(1, 5) for chosen in combinations(fields, size)]
+
+    def unit(reasons, name="b.service"):
+        return ManagedUnit(name, **dict.fromkeys(reasons, True))
+
+    for shown, later in product(subsets, subsets):
+        printed = why_unfenced("web", defined(), [unit(shown)], Machine()).split()[-1].strip("`")
+        accepted = defined(acknowledged=("unfenced:b.service", printed))
+        assert (required_proof(accepted, [unit(later)], Machine()) is Proof.TIME) == (later <= shown)
+        assert required_proof(accepted, [unit(later, "c.service")], Machine()) is not Proof.TIME
+
+
+def test_an_accepted_agent_loses_its_takeover_when_it_uses_an_engine():
+    accepted = defined(acknowledged=("unfenced:ha-ocf@b.service",))
+    agent = ManagedUnit("ha-ocf@b.service", escapes=True, may_return=True)
+    assert "unfenced:ha-ocf@b.service/engine/kind`" in why_unfenced("web", accepted, [agent], Machine())
+    while_fenced = defined(acknowledged=("unfenced:ha-ocf@b.service/engine",))
+    assert required_proof(while_fenced, [agent], Machine()) is Proof.ADMINISTRATOR
 
 
 @pytest.mark.parametrize(
@@ -106,14 +130,18 @@ def test_no_fencing_helps_against_a_payload_without_a_name(settings):
     [
         (ManagedUnit("b.service", disk=True), {"mount"}),
         (ManagedUnit("b.service", disk=True, escapes=True, may_return=True), set()),
-        (UNDONE, {"mount", "stop-command", "escapes"}),
-        (ESCAPING, {"mount", "guest", "outside-work", "escapes"}),
+        (UNDONE, {"stop-command", "escapes"}),
+        (ESCAPING, {"outside-work", "escapes"}),
+        (OTHER_DISK, {"mount"}),
+        (ManagedUnit("ha-lvm@b.service", needs_stop_command=True), {"mount"}),
+        (ManagedUnit("ha-qemu@b.service"), {"guest"}),
+        (ManagedUnit("ha-ocf@b.service", escapes=True, needs_stop_command=True), {"escapes"}),
         (UNNAMED, {"escapes"}),
     ],
 )
 def test_an_acknowledgement_of_release_0_6_covers_only_its_unit_and_its_reason(unit, covering):
     for kind in ("mount", "stop-command", "escapes", "guest", "outside-work", "unguarded", "kill-mode"):
-        accepted = defined(acknowledged=(f"{kind}:b.service",))
+        accepted = defined(acknowledged=(f"{kind}:{unit.name}",))
         assert (required_proof(accepted, [unit], Machine()) is Proof.TIME) == (kind in covering)
         assert required_proof(accepted, [unit, DISK], Machine()) is not Proof.TIME
     fenced = defined(terms=WATCHDOG, acknowledged=("unguarded:b.service",))

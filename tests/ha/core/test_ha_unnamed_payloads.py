@@ -49,9 +49,9 @@ def test_the_evidence_outlasts_a_stop_and_needs_an_acknowledgement_for_each_unit
     cluster.change(started=False)
     node.units = ()
     cluster.run()
-    cluster.change(started=True, allow=(2,), acknowledged=(f"unfenced:{UNITS[0]}",))
+    cluster.change(started=True, allow=(2,), acknowledged=(f"unfenced:{UNITS[0]}/engine", f"unfenced:{UNITS[1]}/disk"))
     assert cluster.run(100) == []
-    cluster.change(acknowledged=tuple(f"unfenced:{unit}" for unit in UNITS))
+    cluster.change(acknowledged=tuple(f"unfenced:{unit}/engine" for unit in UNITS))
     assert cluster.run(10) == [2]
 
 

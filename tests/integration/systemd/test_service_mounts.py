@@ -31,7 +31,7 @@ UNITS = {
 PARTS = ["volume", MOUNT, "db", "app"]
 ALL = " ".join(PARTS)
 ADD = f"totemctl service add web --unit {' --unit '.join(PARTS)} --address {IP}/24 --grace 60 --stop-limit 5"
-ADD += f" --acknowledge unfenced:{MOUNT},unfenced:volume.service"
+ADD += f" --acknowledge unfenced:{MOUNT},unfenced:volume.service/stop-command"
 
 
 @pytest.fixture(scope="module")

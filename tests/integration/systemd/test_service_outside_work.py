@@ -61,7 +61,7 @@ def test_work_in_tmux_needs_fencing_and_gets_no_second_copy_while_a_route_needs_
         time.sleep(3)
         assert (workers("hake"), workers("ling")) == (before, [])
 
-        site.shell("hake", "totemctl service acknowledge typed unfenced:typed.service")
+        site.shell("hake", "totemctl service acknowledge typed unfenced:typed.service/outside-work")
         site.wait("the accepted copy runs", lambda: len(workers("ling")) == 1, 30)
         assert workers("hake") == before
         site.shell("hake", f"kill {' '.join(before)}")

@@ -58,7 +58,8 @@ def tokens(host):
 
 
 def add(host, options=""):
-    units = "--unit srv-data.mount --unit app.service --unit guest.service --acknowledge unfenced:guest.service"
+    units = "--unit srv-data.mount --unit app.service --unit guest.service"
+    units += " --acknowledge unfenced:guest.service/stop-command"
     addresses = f"--address {IPV4}/24 --address {IPV6}/64"
     return sh(host, f"totemctl service add web --replace {units} {addresses} --prefer 1 {options or '--grace 60'}")
 

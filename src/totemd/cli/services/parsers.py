@@ -200,7 +200,7 @@ example:
         "acknowledge",
         "accept a service's warnings",
         "Accept warnings about a service, so that they no longer affect `totemctl health`. `totemctl service status` "
-        "still shows them, with their ids in brackets. Accepting `unfenced:UNIT` also allows an automatic takeover, "
+        "still shows them, with their ids in brackets. Accepting `unfenced:...` also allows an automatic takeover, "
         "although two nodes may then have that unit at once.",
         "service acknowledge web kill-mode:web.service",
         must_wait=True,

@@ -42,17 +42,18 @@ from totemd.ha.admin.requests import (
 from totemd.ha.admin.routes import routes_after_drain
 from totemd.ha.core.model.definitions import QEMU_UNIT, Definition, Policy
 from totemd.ha.core.model.guards import risk_id
-from totemd.ha.core.model.migrations import former_ids
+from totemd.ha.core.model.migrations import same_warning
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
+from totemd.ha.core.model.templates import payload_of
 from totemd.ha.core.model.warning_kinds import (
     ADDRESS_TAKEN,
     DUPLICATE_MAC,
     SHARED_DISK,
     STRAY_COPY,
-    UNFENCED,
 )
 from totemd.ha.core.placing.balance import is_movable, rebalance
 from totemd.ha.core.placing.layout import Destination
+from totemd.ha.core.placing.risks import reasons_of, warning_id
 from totemd.ha.forecast.results import Event, Fate, Forecast
 from totemd.ha.status import (
     Overview,
@@ -309,7 +310,7 @@ class Admin:
             definition, nodes = _valid_definition(view, name), view.service(name).nodes
             before = set(definition.acknowledged)
             current = {one.id for node in nodes for one in node.warnings}
-            current.update(view.placement(name).eligibility.pins)
+            current.update(one.id for one in view.placement(name).eligibility.unnamed)
             current.update(map(risk_id, view.placement(name).sightings.unguarded(view.labels)))
             known = ", ".join(sorted(current)) or "none"
             if not (ids or undo):
@@ -322,10 +323,15 @@ class Admin:
             ips = definition.resources.exclusive.difference(definition.resources.units)
             foreseen.update(f"{ADDRESS_TAKEN}:{ip}" for ip in ips if definition.is_unchecked)
             # This risk may be accepted before the fencing is removed.
-            foreseen.update(f"{UNFENCED}:{unit}" for unit in units)
+            foreseen.update(warning_id(unit) for unit in units if payload_of(unit) or unit.endswith(".mount"))
+            needing_fencing = (unit for node in nodes for unit in node.units if reasons_of(unit))
+            foreseen.update(warning_id(unit.name, *reasons_of(unit)) for unit in needing_fencing)
             if unknown := sorted(set(ids) - current - foreseen - before):
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
-            after = before.difference(ids or before, *map(former_ids, ids)) if undo else before.union(ids)
+            after = before.union(ids)
+            if undo:
+                taken_back = set(map(same_warning, ids or before))
+                after = {one for one in before if same_warning(one) not in taken_back}
             if len(after) > SERVICE_ACKNOWLEDGED_MAX:
                 raise Refused("invalid", f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
             if after != before:
@@ -605,7 +611,7 @@ def _why_not_booted(name: str, version: int, view: View) -> str:
     if placement.standing.runs and eligibility.is_only_drained(placement.standing.owner):
         return ""
     migration = view.migration(name)
-    goes_back = migration.is_under_way and eligibility.is_only_drained(migration.source) and not eligibility.pins
+    goes_back = migration.is_under_way and eligibility.is_only_drained(migration.source) and not eligibility.unnamed
     service = view.service(name)
     has_failed_there = any(node.nodeid == migration.source and node.failures for node in service.nodes)
     can_try = migration.source in placement.sightings.fitness and not has_failed_there

@@ -14,10 +14,11 @@ from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.risks import (
     Proof,
-    accepts_second_copy,
+    Reason,
+    accepts,
     required_proof,
     unaccepted_units,
-    why_time_is_no_proof,
+    warning_about,
 )
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.settings import BLANK
@@ -170,7 +171,7 @@ def _unnamed(view: View, new: Definition, nodes: Sequence[NodePreview]) -> Itera
     texts = []
     for node in nodes:
         for unit in node.units if node.allowed else ():
-            if (unit.may_return or unit.name in seen) and not accepts_second_copy(new, unit.name):
+            if (unit.may_return or unit.name in seen) and not accepts(new, unit.name, Reason.ENGINE):
                 use = printable(unit.engine_use) or "uses docker, podman or libvirt"
                 texts.append((node.name, f"{unit.name} needs --payload KIND:NAME, because it {use}"))
     yield from (f"on {line}" for line in by_text(texts))
@@ -194,7 +195,8 @@ def _why_no_takeover(view: View, name: str, new: Definition, nodeid: NodeId, ans
     if required_proof(new, answer.units, machine) is Proof.POWER_OFF:
         return view.why_unfenceable(name, nodeid)
     # The warning has the remedy.
-    return printable(next(map(why_time_is_no_proof, unaccepted_units(new, answer.units, machine)), ""))
+    warnings = (warning_about(unit, name, new, machine) for unit in unaccepted_units(new, answer.units, machine))
+    return next((printable(one.evidence) for one in warnings), "")
 
 
 def _failed_check(new: Definition, *, can_move: bool) -> Iterator[str]:

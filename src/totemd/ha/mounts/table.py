@@ -17,6 +17,12 @@ def mount_point(name: str) -> str:
     return "/" + os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda match: bytes([int(match[1], 16)]), escaped))
 
 
+def mount_unit(path: str) -> str:
+    """Return the name of the mount unit for a path other than the root."""
+    escaped = re.sub(rb"^\.|[^\w:./]", lambda match: b"\\x%02x" % match[0][0], os.fsencode(path.strip("/")))
+    return f"{escaped.decode().replace('/', '-')}.mount"
+
+
 def read(pid: int | str = "self") -> list[Mount]:
     """Return the mounts that a process sees, oldest first."""
     return list(_each(pid))

@@ -14,8 +14,8 @@ from totemd.ha.core.model.inquiries import Assessment, Neighbour
 from totemd.ha.core.model.observation import Observation, combine
 from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.model.templates import time_for_agents_s
-from totemd.ha.core.model.warning_kinds import UNFENCED, UNSTARTABLE
-from totemd.ha.core.placing.risks import accepts_second_copy
+from totemd.ha.core.model.warning_kinds import UNSTARTABLE
+from totemd.ha.core.placing.risks import Reason, accepts, warning_id
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.guests.qemu import lookout
@@ -24,6 +24,7 @@ from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.supervisors.watch import Preview
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
+from totemd.ha.runner.watches.used_disks import UsedDisks
 from totemd.host.shortage.threads import in_thread
 
 PROBE_S: Final = 20.0
@@ -52,10 +53,10 @@ def unstoppable(scope: Scope, definition: Definition) -> Iterator[str]:
     for name, member in scope.members.items():
         unit = member.unit
         is_stopped = unit.has_stop_command or unit.hands_to_engine or unit.payload
-        if unit.handover and unit.remains and not (is_stopped or accepts_second_copy(definition, name)):
+        if unit.handover and unit.remains and not (is_stopped or accepts(definition, name, Reason.OUTSIDE_WORK)):
             yield (
                 f"nothing stops the work of {name} ({unit.handover}), so a move would start a second copy: "
-                f"give the unit an ExecStop=, or accept that with --acknowledge {UNFENCED}:{name}"
+                f"give the unit an ExecStop=, or accept that with --acknowledge {warning_id(name, Reason.OUTSIDE_WORK)}"
             )
 
 
@@ -127,7 +128,8 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
     faults = await in_thread(drivers.reviewable_faults, scope, active, abandon_on_cancel=True)
     hazards = [caveat.text for caveat in warnings.values() if caveat.kind in unsafe]
     hazards += unstoppable(scope, definition)
-    managed = map(handed_over.describe, scope.managed)
+    used_mounts = await UsedDisks().search(systemd, scope)
+    managed = (escapes.with_mount(handed_over.describe(one), used_mounts.get(one.name, "")) for one in scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
     with suppress(OperatorError):

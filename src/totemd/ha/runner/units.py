@@ -72,10 +72,14 @@ def _timeout_s(properties: Mapping[str, Any], key: str) -> float:
     return 0.0 if timeout_us == _INFINITY_US else timeout_us / 1e6
 
 
+def is_unshared(file_system: str) -> bool:
+    return bool(re.fullmatch("|".join(UNSHARED_TYPES), file_system))
+
+
 def _mounts_disk(properties: Mapping[str, Any]) -> bool:
     """Return whether a mount's source is a block device or an image that only one host may mount."""
     kind, options = properties.get("Type", ""), properties.get("Options", "").split(",")
-    if re.fullmatch("|".join(UNSHARED_TYPES), kind) or "bind" in options or "rbind" in options:
+    if is_unshared(kind) or "bind" in options or "rbind" in options:
         return False
     return kind == "zfs" or bool(re.match(r"/[^/]|(PART)?(UUID|LABEL)=|ID=", properties.get("What", "")))
 

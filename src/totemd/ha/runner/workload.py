@@ -389,12 +389,14 @@ class SystemdWorkload:
         inherited = presence.inherited_units
         started = inherited | {unit.name: unit for unit in self.units if self.is_active}
         evidence = {name: unit.outside_work for name, unit in inherited.items()} | self._observer.outside_work.evidence
+        used_mounts = self._observer.used_disks.found if self.is_active else {}
         described = []
         for unit in self._parts.units.managed():
             # An edit of its file does not undo what a unit has set up.
             before = started.get(unit.name, unit)
             needs_stop_command = unit.needs_stop_command or before.needs_stop_command
             current = replace(unit, disk=unit.disk or before.disk, needs_stop_command=needs_stop_command)
+            current = escapes.with_mount(current, before.used_mount or used_mounts.get(unit.name, ""))
             described.append(escapes.with_evidence(current, evidence.get(unit.name, "")))
         is_news = tuple(described) != presence.units
         presence.units = tuple(described)

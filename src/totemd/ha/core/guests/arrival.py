@@ -106,7 +106,7 @@ class Arrival:
         if (
             self.migration.source != nodeid
             or not placement.eligibility.is_only_drained(nodeid)
-            or placement.eligibility.pins
+            or placement.eligibility.unnamed
         ):
             return False
         if situation.starts_nothing or situation.maintenance or definition.maintenance or not definition.started:

@@ -20,6 +20,7 @@ from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, same_resources
 from totemd.ha.core.model.warning_kinds import OBJECTION
 from totemd.ha.core.placing.placement import Placement
+from totemd.ha.core.placing.risks import Machine, Proof, required_proof
 from totemd.ha.core.ports import Stop, Workload
 from totemd.ha.core.timer import Timer
 from totemd.ids import NodeId
@@ -91,6 +92,8 @@ class Context:
         self.legacy = Legacy()
         self.departure = Departure(process, name, self.copy, self.incidents, self.timer)
         self.arrival = Arrival(process, name, self.copy, self.incidents, self.timer)
+        self._proof = Proof.TIME
+        self._proof_inputs: object = None
 
     # The copy on this host
 
@@ -132,6 +135,16 @@ class Context:
     def awaits_others(self) -> bool:
         """Whether its start waits for another service."""
         return bool(self.placement.awaited) and self.state in (State.ASSIGNED, State.HALTED)
+
+    @property
+    def proof(self) -> Proof:
+        """What a standby would need to take the service from this node. Each step asks several times."""
+        machine = Machine(self.nodeid in self.placement.fenceable, self.process.is_virtual)
+        inputs = self.definition, self.workload.units, machine
+        if inputs != self._proof_inputs:
+            self._proof = required_proof(*inputs)
+            self._proof_inputs = inputs
+        return self._proof
 
     def begin_stop(self, stop: Stop) -> None:
         """Stop whatever is active, unless a stop that goes at least as far is under way."""

@@ -116,7 +116,7 @@ class Operation:
         if context.state in INACTIVE and not is_on_record(context):
             return False
         # OWN-14: the record must first tell other nodes not to take over.
-        if promises.proof(context) is not Proof.TIME and context.own_record.terms.mode == AUTOMATIC:
+        if context.proof is not Proof.TIME and context.own_record.terms.mode == AUTOMATIC:
             return False
         is_held_back = context.placement.awaited or situation.starts_nothing
         is_active_already = context.state in FOREIGN or context.incidents.refuses_move

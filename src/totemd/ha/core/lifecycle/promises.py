@@ -2,19 +2,13 @@
 
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.local.situation import Situation
-from totemd.ha.core.placing.risks import Machine, Proof, required_proof
+from totemd.ha.core.placing.risks import Proof
 from totemd.ownership.rules import (
     AUTOMATIC,
     FROZEN,
     MANUAL,
     Terms,
 )
-
-
-def proof(context: Context) -> Proof:
-    """Return what a standby would need to take the service from this node."""
-    machine = Machine(context.nodeid in context.placement.fenceable, context.process.is_virtual)
-    return required_proof(context.definition, context.workload.units, machine)
 
 
 def terms(context: Context, situation: Situation) -> Terms:
@@ -26,7 +20,7 @@ def terms(context: Context, situation: Situation) -> Terms:
     # OWN-6: after a failed stop, only the watchdog or an administrator can tell that the service is gone.
     if context.is_blocked and not context.ownership.watchdog_s:
         return Terms(grace_s, configured.stop_s, mode=MANUAL)
-    if situation.lease.overlap or proof(context) is not Proof.TIME or context.legacy.is_reserved:
+    if situation.lease.overlap or context.proof is not Proof.TIME or context.legacy.is_reserved:
         return Terms(grace_s, configured.stop_s, configured.watchdog_s, MANUAL)
     return Terms(grace_s, configured.stop_s, configured.watchdog_s, AUTOMATIC)
 

@@ -92,7 +92,7 @@ def owner_record(context: Context, terms: Terms, state: State, reason: str, requ
     last = context.ownership.record or OwnerRecord(me, terms)
     last = context.failback.kept(last, request)
     # These fields say why the mode is manual.
-    proof = promises.proof(context) if terms.mode == MANUAL else Proof.TIME
+    proof = context.proof if terms.mode == MANUAL else Proof.TIME
     last = with_payloads(context, last)
     return replace(
         last.followed_by(me, terms, reason[:REASON_LENGTH_MAX]),

@@ -1,6 +1,5 @@
 """What a node tells the others about a service: whether it can run it, and whether it may have a copy."""
 
-from totemd.ha.core.lifecycle import promises
 from totemd.ha.core.lifecycle.context import Context
 from totemd.ha.core.local.situation import Situation
 from totemd.ha.core.model.conditions import Condition, Effect, bar_among
@@ -90,7 +89,7 @@ def fitness(context: Context, situation: Situation, now: float) -> Fitness | Non
         exposure=workload.exposure,
         check_fails=bool(context.followed.failure) and bar is not None and bar.kind == FOLLOWED_CHECK,
         # Release 0.6 reads this; it goes with the next release.
-        power_fenced=context.nodeid in context.placement.fenceable and promises.proof(context) is Proof.POWER_OFF,
+        power_fenced=context.nodeid in context.placement.fenceable and context.proof is Proof.POWER_OFF,
         unobserved=_is_unobserved(context),
         has_receiver=workload.transfer.has_receiver,
     )

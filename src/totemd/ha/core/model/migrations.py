@@ -15,11 +15,21 @@ from totemd.ha.core.model.job_runs import JobRecord, JobRecords
 from totemd.ha.core.model.observation import Ability, Activity
 from totemd.ha.core.model.payload_names import PayloadName, parse_valid
 from totemd.ha.core.model.reports import Fitness, ManagedUnit
+from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ownership.rules import OwnerRecord, Setup
 from totemd.record import replace
 
 _UNFENCED_KINDS: Final = ("mount", "stop-command", "escapes", "guest", "outside-work", "unguarded")
 """The kinds of warning that release 0.6 has instead of UNFENCED."""
+_COVERING: Final = {
+    "engine": ("unguarded", "escapes"),
+    "outside-work": ("outside-work", "escapes"),
+    "stop-command": ("stop-command", "escapes"),
+}
+_COVERING_PAYLOAD: Final[dict[Payload | None, tuple[str, ...]]] = {
+    Payload.GUEST: ("guest",),
+    Payload.FOREIGN: ("escapes",),
+}
 _ALL_MOUNTS: Final = "unfenced-disk"
 """In a file of services for release 0.6, this acknowledges the warnings of all its mounts."""
 
@@ -103,26 +113,16 @@ def as_judged_by(upgraded: Iterable[ManagedUnit], units: Iterable[ManagedUnit]) 
     return tuple(result)
 
 
-def accepts(acknowledged: Collection[str], unit: ManagedUnit, *, is_fenced: bool) -> bool:
-    """Return whether an acknowledgement of release 0.6 covers the reason for which a unit has the warning UNFENCED."""
-    # The other warnings have said nothing of a disk.
-    if unit.disk and not is_fenced and f"mount:{unit.name}" not in acknowledged:
-        return False
-    covering = ["escapes"]
-    if unit.may_return:
-        # That one has never stood in for fencing.
-        covering += ["unguarded"] if is_fenced else []
-    elif unit.disk or unit.needs_stop_command:
-        covering += ["mount", "stop-command"]
-    else:
-        covering += ["mount", "guest", "outside-work"]
-    return any(f"{kind}:{unit.name}" in acknowledged for kind in covering)
+def accepts(acknowledged: Collection[str], unit: str, reason: str) -> bool:
+    """Return whether an acknowledgement of release 0.6 covers a `risks.Reason` of a unit."""
+    covering = _COVERING.get(reason) or _COVERING_PAYLOAD.get(payload_of(unit), ("mount",))
+    return any(f"{kind}:{unit}" in acknowledged for kind in covering)
 
 
-def former_ids(warning: str) -> set[str]:
-    """Return the ids under which release 0.6 may have stored the acknowledgement of a warning."""
-    kind, _, unit = warning.partition(":")
-    return {f"{former}:{unit}" for former in _UNFENCED_KINDS} if kind == kinds.UNFENCED else set()
+def same_warning(warning: str) -> str:
+    """Return what all ids of a unit's warning UNFENCED have in common, in any release. Any other id stays as it is."""
+    kind, _, subject = warning.partition(":")
+    return f"{kinds.UNFENCED}:{subject.partition('/')[0]}" if kind in (kinds.UNFENCED, *_UNFENCED_KINDS) else warning
 
 
 def with_named_mounts(written: Collection[str], stored: Collection[str]) -> set[str]:

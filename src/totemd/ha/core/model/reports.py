@@ -59,6 +59,8 @@ class ManagedUnit:
     """The evidence for that and any suggested names, as a clause that follows "it"."""
     outside_work: str = ""
     """The evidence for `escapes`, as a clause."""
+    used_mount: str = ""
+    """Where its disk is mounted, if that has only been observed."""
 
     @property
     def is_stateful(self) -> bool:

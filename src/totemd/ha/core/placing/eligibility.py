@@ -1,6 +1,5 @@
 """Finds the nodes that can run a service, and says why the others cannot."""
 
-import shlex
 from collections.abc import Collection
 from functools import cached_property
 from typing import Final
@@ -16,9 +15,9 @@ from totemd.ha.core.model.observation import (
     present,
     unable,
 )
-from totemd.ha.core.model.warning_kinds import EMULATED, UNFENCED, UNSTARTABLE
+from totemd.ha.core.model.warning_kinds import EMULATED, UNSTARTABLE
 from totemd.ha.core.placing.refuges import plight_of
-from totemd.ha.core.placing.risks import accepts_second_copy
+from totemd.ha.core.placing.risks import engine_warnings
 from totemd.ha.core.placing.sightings import Sightings
 from totemd.ha.core.placing.standing import Standing
 from totemd.ids import NodeId
@@ -45,15 +44,17 @@ class Eligibility:
     def __init__(
         self, name: str, definition: Definition, drained: Collection[NodeId], sightings: Sightings, standing: Standing
     ) -> None:
-        self._name = name
         self._definition = definition
         self._drained = drained
         self._sightings = sightings
         self._standing = standing
         self._doubts: dict[NodeId, str] = {}
         """Why a node is ruled out although its report has no problem."""
-        self.pins = self._find_pins()
-        """The warnings that keep the service on its last node until they are acknowledged (OWN-14)."""
+        record = standing.record
+        self.unnamed: list[Condition] = []
+        """The warnings that keep the service on the node where it has used an engine (OWN-42)."""
+        if record and record.pinned_by:
+            self.unnamed = engine_warnings(name, definition, record, sightings.fitness.get(record.pinned_to))
 
         able = [nodeid for nodeid in sightings.fitness if not self.obstacle(nodeid)]
         self._doubts = self._find_doubts(able)
@@ -63,7 +64,7 @@ class Eligibility:
         """The candidates on which a start is not expected to work (OWN-32)."""
         self.least_likely = {nodeid for nodeid in self.last_resorts if self.forecast(nodeid).ability is Ability.UNABLE}
         """Those of them that are known to lack something, such as a program."""
-        last_owner = standing.record.owner.nodeid if standing.record else 0
+        last_owner = record.owner.nodeid if record else 0
         self.plight = plight_of(
             last_owner, sightings.fitness, definition.acknowledged, self.candidates, self.last_resorts
         )
@@ -150,8 +151,8 @@ class Eligibility:
             return "" if bar_among(self.conditions(nodeid)) else SHUTTING_DOWN
         if report.instance in self._sightings.ended:
             return "the node cannot write to the shared files"
-        if self.pins and (pin := self._why_pinned(nodeid)):
-            return pin
+        if self.unnamed and self._standing.record and nodeid != self._standing.record.pinned_to:
+            return self.unnamed[0].text
         if fitness is None:
             return self._unless_refused(nodeid, NOT_EXAMINED)
         return ""
@@ -166,27 +167,6 @@ class Eligibility:
         if report is None or report.is_too_old or report.leaving or report.instance in self._sightings.ended:
             return False
         return not self.ban(nodeid) and nodeid not in self._sightings.fitness
-
-    def _find_pins(self) -> list[str]:
-        record = self._standing.record
-        if record is None or not record.pinned_by:
-            return []
-        # Nobody updates a released record, but the node reports once it guards the new names.
-        report = self._sightings.fitness.get(record.pinned_to)
-        if self._definition.payloads and report and report.units and not any(unit.may_return for unit in report.units):
-            return []
-        return [f"{UNFENCED}:{unit}" for unit in record.pinned_by if not accepts_second_copy(self._definition, unit)]
-
-    def _why_pinned(self, nodeid: NodeId) -> str:
-        record = self._standing.record
-        assert record is not None, "only a record has pins"
-        if nodeid == record.pinned_to:
-            return ""
-        command = shlex.join(["totemctl", "service", "acknowledge", self._name, *self.pins])
-        return (
-            f"a container or guest without a name may start by itself on node {record.pinned_to}: "
-            f"name it with --payload, or accept a second copy with `{command}`"
-        )
 
     # Nodes that would probably fail to resume a guest
 

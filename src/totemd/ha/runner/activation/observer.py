@@ -20,6 +20,7 @@ from totemd.ha.runner.watches.mount_watch import MountWatch
 from totemd.ha.runner.watches.outside_work import OutsideWork
 from totemd.ha.runner.watches.payloads import PROBE_VALID_S
 from totemd.ha.runner.watches.stall_watch import StallWatch
+from totemd.ha.runner.watches.used_disks import UsedDisks
 from totemd.host.paths import path_exists
 from totemd.ownership.states import State
 
@@ -43,9 +44,10 @@ class Observer:
             host.nodeid, lambda: service.definition, lambda: service.state is State.STOPPED, changed
         )
         self.outside_work = OutsideWork(results_changed)
+        self.used_disks = UsedDisks(results_changed)
         # Of two failures, the earlier source's is reported.
         own = self.stalls, self.mounts, self.drbd, self.guests, parts.units.payloads, parts.units.supervised
-        self._board = host.scheduler.board((*own, self.outside_work), results_changed)
+        self._board = host.scheduler.board((*own, self.outside_work, self.used_disks), results_changed)
         self._reports = partial(host.reports, parts.name)
         self._has_scope = False
         self.seen = UNEXAMINED

@@ -15,7 +15,7 @@ from totemd.ha.core.model.observation import (
     present,
 )
 from totemd.ha.core.model.reports import ManagedUnit
-from totemd.ha.core.placing.risks import why_time_is_no_proof
+from totemd.ha.core.placing.risks import reasons_of
 from totemd.ha.deadlines import Deadline
 from totemd.ha.host_files import ServiceFiles, active_services, update
 from totemd.ha.mounts import table
@@ -125,7 +125,7 @@ class Presence:
         self._deadman.watch(current, is_new=False)
         stored = asdict(self._resources) | {"footprint": current._asdict()}
         stored["escaped"] = [(unit, *one) for unit, found in self.group.escaped.items() for one in found.items()]
-        stored["needing_fencing"] = [asdict(unit) for unit in self.units if why_time_is_no_proof(unit)]
+        stored["needing_fencing"] = [asdict(unit) for unit in self.units if reasons_of(unit)]
         update(self.files.resources, json.dumps(stored))
         self.recorded = current
 

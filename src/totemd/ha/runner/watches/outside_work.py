@@ -12,8 +12,7 @@ import trio
 
 from totemd.errors import printable
 from totemd.ha.core.model.observation import CLEAR, Observation, maybe_present
-from totemd.ha.core.model.reports import ManagedUnit
-from totemd.ha.core.placing.risks import Machine, is_accepted
+from totemd.ha.core.placing.risks import Reason, accepts
 from totemd.ha.runner import cgroups, escapes, launches
 from totemd.ha.runner.launches import Start, Suspect
 from totemd.ha.runner.sources.source import ServiceSource, Watched
@@ -72,7 +71,7 @@ class OutsideWork(ServiceSource):
             self.evidence = evidence
             self._changed()
         for name, text in evidence.items():
-            if not is_accepted(ManagedUnit(name, escapes=True), service.definition, Machine()):
+            if not accepts(service.definition, name, Reason.OUTSIDE_WORK):
                 return maybe_present(f"the work of {name} has outlasted its stop: {text}")
         return CLEAR
 
