@@ -280,7 +280,7 @@ services_to_hold() {
     done | sort -u
 }
 
-# hold_service NAME: block the units of a service, as totemd/ha/mounts/holds.py does.
+# hold_service NAME: block the units of a service, as totemd/ha/holds.py does.
 hold_service() {
     service=$1
     for unit in $(guarded_units); do

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from totemd.ha import host_files
-from totemd.ha.mounts import holds, seal
+from totemd.ha import holds, host_files
+from totemd.ha.mounts import seal
 
 MOUNT = "srv-data.mount"
 SERVICES = {"web.service": "web", "helper.service": "web", MOUNT: "web", "web@.service": "web", "db.service": "db"}

@@ -8,9 +8,8 @@ import pytest
 import trio
 from unit_models import make_unit
 
-from totemd.ha import host_files
+from totemd.ha import holds, host_files
 from totemd.ha.core.model.definitions import Definition, Resources
-from totemd.ha.mounts import holds
 from totemd.ha.runner import inventory as inventory_module
 from totemd.ha.runner.inventory import Inventory
 

@@ -15,14 +15,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit_models import make_unit
 
-from totemd.ha import host_files
+from totemd.ha import holds, host_files
 from totemd.ha.agents import resource as agents
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR
 from totemd.ha.core.model.payload_names import PayloadName, parse_valid
 from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.host_files import ServiceFiles
-from totemd.ha.mounts import holds
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.sources.scheduler import Scheduler

@@ -62,7 +62,7 @@ CORES = {
         "ha/admin/file_plan.py ha/admin/applying.py ha/admin/handovers.py ha/store/put_back.py",
         "ha/test_ha_service_file.py ha/test_ha_handovers.py ha/test_ha_put_back.py",
     ),
-    "holds": Core("ha/mounts/holds.py", "ha/test_ha_holds.py"),
+    "holds": Core("ha/holds.py", "ha/test_ha_holds.py"),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),
     "resource-agents": Core("ha/agents/ocf.py ha/agents/verdicts.py", "ha/test_ha_agent*.py"),
     "handover": Core(_of_guests("sending resumption"), "ha/test_ha_qemu.py", "ha/test_ha_qemu_handover.py"),

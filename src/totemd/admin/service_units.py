@@ -179,8 +179,8 @@ def release_managed_units() -> list[str]:
     This stops totemd-services and removes the drop-in files that control those units. Return a notice for each
     service whose units stay blocked. May raise OSError.
     """
+    from totemd.ha import holds
     from totemd.ha.host_files import read_guards
-    from totemd.ha.mounts import holds
 
     if stop_runner():
         systemctl("stop", SHUTDOWN_UNIT)

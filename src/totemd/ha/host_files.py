@@ -1,7 +1,7 @@
 """The local files that enforce the decisions of totemd-services, even if that process has died.
 
 /etc/systemd/system/UNIT.d/zz-totemd-service.conf   the guard: lets the unit start only while NAME.owner exists
-/etc/systemd/system/UNIT.d/zz-totemd-hold.NAME.conf blocks a unit that has lost its guard (`mounts.holds`)
+/etc/systemd/system/UNIT.d/zz-totemd-hold.NAME.conf blocks a unit that has lost its guard (`holds`)
 /etc/systemd/system/totemd-services-shutdown.service.d/UNIT.totemd.conf
                                                     keeps up what the unit starts after, while the host shuts down
 /etc/systemd/system/totemd-gate-JOB                 holds back a timer's job until its run is committed

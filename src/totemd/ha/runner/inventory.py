@@ -11,10 +11,9 @@ from typing import Final, NamedTuple, Protocol
 import trio
 
 from totemd.files import MOUNT_UNIT
-from totemd.ha import host_files
+from totemd.ha import holds, host_files
 from totemd.ha.core.model.definitions import Definition, Resources, same_resources
 from totemd.ha.core.model.inquiries import Neighbour
-from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
 from totemd.ha.runner.boundary import describe_bug, keep_running
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
