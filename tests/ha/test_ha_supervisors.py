@@ -15,6 +15,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit_models import make_unit
 
+from totemd.cli.cluster import guards as join_guards
+from totemd.cli.cluster.guards import GuardedService, GuardList
+from totemd.documents import encode
 from totemd.ha import holds, host_files
 from totemd.ha.agents import resource as agents
 from totemd.ha.core.model.definitions import Definition, Resources
@@ -296,7 +299,7 @@ def test_an_edit_is_noticed_and_so_is_a_name_that_was_cleared(host):
     assert not examine(supervised)
     supervised.name(())
     assert "--payload docker:web" in examine(supervised)[UNIT]
-    assert not claims()
+    assert claims() == {"totemd-former-payloads-app.service": ["docker:web"]}
 
 
 def test_a_name_that_matches_nothing_costs_the_takeover_also_after_a_stop(host, monkeypatch):
@@ -373,7 +376,7 @@ def test_a_confirmation_is_guarded_until_the_setting_arrives_even_if_the_record_
     supervised.name([PayloadName.parse("docker:web")])
     supervised.name(())
     examine(supervised)
-    assert not claims()
+    assert claims() == {"totemd-former-payloads-app.service": ["docker:web"]}
 
 
 def test_the_claims_of_all_services_are_converted_before_the_script_is_replaced(host):
@@ -565,6 +568,62 @@ def test_the_payloads_of_a_removed_service_stay_blocked_until_its_holds_go_or_a_
     assert refused_guests() == ["mail"]
     host_files.hold_path("app", UNIT).unlink()
     assert refused_guests() == []
+
+
+def test_a_name_that_a_service_drops_stays_blocked_until_its_holds_go_or_a_service_names_it(host):
+    def refused():
+        hook = host_files.LIBVIRT_HOOK
+        return {name for name in "abcd" if subprocess.run([hook, name, "prepare"], input=b"").returncode}
+
+    def name(service, guests):
+        host.manage(unit_of("manage", f"{service}.service"), *(f"libvirt:{one}" for one in guests), service=service)
+
+    for service, guests in (("app", "abc"), ("db", "d")):
+        name(service, guests)
+        ServiceFiles(service).owner.touch()
+    name("app", "bc")
+    name("app", "c")
+    name("db", "")
+    assert refused() == {"a", "b", "d"}
+    name("app", "bc")
+    assert refused() == {"a", "d"}
+
+    [hold] = host_files.UNITS.glob(str(host_files.hold_path("app").relative_to(host_files.UNITS)))
+    hold.unlink()
+    assert refused() == {"d"}
+    # A later hold does not revive the deleted one.
+    name("app", "c")
+    assert refused() == {"b", "d"}
+    # The runner may come to the new service first.
+    name("db", "c")
+    name("app", "")
+    assert refused() == {"b", "d"}
+
+
+def test_a_dropped_container_is_not_restarted_but_one_that_passes_to_a_wider_name_has_no_hold(host):
+    host.container("web")
+    host.container("other")
+    host.manage(unit_of("manage"), "compose:shop/db", "docker:web")
+    host.manage(unit_of("manage"), "compose:shop", "docker:web")
+    assert not list(host_files.UNITS.glob(f"*/{host_files.HOLD_PREFIX}*"))
+    host.manage(unit_of("manage"), "compose:shop")
+    assert host.skipped_by_docker() == {"web"}
+
+
+def test_the_payloads_that_a_join_brings_do_not_start_until_the_host_owns_their_service(host):
+    for name in ("web", "db", "other"):
+        host.container(name)
+    host_files.RUN.rmdir()
+    app = GuardedService("app", ("srv.mount", UNIT), ("docker:web",))
+    db = GuardedService("db", (SECOND,), ("docker:db", "libvirt:mail"))
+    join_guards.install(encode(GuardList((app, db))))
+    assert host.skipped_by_docker() == {"web", "db"}
+    assert subprocess.run([host_files.LIBVIRT_HOOK, "mail", "prepare"], input=b"").returncode
+    # The runner picks another unit for the names.
+    mount = make_unit("srv.mount")
+    trio.run(escapes.examine, [mount])
+    host.manage(unit_of("docker start web"), "docker:web", beside=[mount])
+    assert claims() == {UNIT: ["docker:web"], SECOND: ["docker:db", "libvirt:mail"]}
 
 
 def test_libvirt_resumes_only_other_guests(host):

@@ -38,12 +38,14 @@ MESSAGES: tuple[Message, ...] = (
     Report(("a problem",)),
     Report((), ((1, 1, b"a" * 16), (2, 3, b"b" * 16))),
     Reservation(2, b"record", b"keys", 300),
+    Reservation(2, b"record", b"keys", 300, b"guards"),
     Stored(),
     Welcome(),
 )
 
 
 OPTIONAL: dict[type, tuple[str, ...]] = {
+    Reservation: ("guards",),
     Hello: ("nodeid", "newest"),
     Report: ("proofs", "links"),
     ProbeOrder: ("further",),
@@ -69,7 +71,7 @@ def test_every_field_is_needed_and_checked(message: Message) -> None:
         wrongs: tuple[object, ...] = ({}, 1.5, [[]], b"x" * 70_000, "x" * 70_000, -1, True)
         for wrong in wrongs:
             data = msgpack.packb({**fields, name: wrong})
-            if name == "record" and isinstance(wrong, bytes):
+            if name in ("record", "guards") and isinstance(wrong, bytes):
                 continue
             with pytest.raises(BadPacket):
                 decode(data)

@@ -178,11 +178,13 @@ def _carry_out(session: Session, before: View, proposal: FileProposal, wait_s: f
         for name in plan.displaced():
             session.warn(f"{name} is unchanged, but will move because of the changes to other services")
         taken = {unit for definition in plan.changed.values() for unit in definition.resources.units}
+        named = [payload for definition in plan.changed.values() for payload in definition.payloads]
         for name, preview in plan.previews.items():
             shared = plan.changed[name].resources.shared
             services.review_preview(
                 session, before, name, preview, shared, forced=proposal.force, prefix=f"{name}: ", taken=taken
             )
+            services.warn_of_held_payloads(session, before, name, named)
         for name in plan.pruned:
             if not plan.is_renamed(name) and (advice := services.removal_advice(before, name)):
                 session.warn("\n  ".join([f"after the removal of {name}:", *advice]))

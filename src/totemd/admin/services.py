@@ -19,10 +19,11 @@ from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.admin.requests import find_service
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.model.payload_names import parse_valid
 from totemd.ha.forecast.memory import overcommitted_now
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.forecast.results import Event, Forecast
-from totemd.ha.host_files import start_by_hand
+from totemd.ha.host_files import hold_path, start_by_hand
 from totemd.ha.settings import BY_KEY, Kind, Settings, canonical
 from totemd.ha.status import Overview, View, failure_logs
 from totemd.ids import NodeId
@@ -242,6 +243,8 @@ def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[
         before = admin.view()
         show(preview)
         review_preview(session, before, name, preview, settings.get("shared") or (), forced=proposal.force)
+        if "payloads" in settings:
+            warn_of_held_payloads(session, before, name, settings["payloads"] or ())
 
     settings = {key: spelled_out(before, key, value) for key, value in proposal.settings.items()}
     change = admin.define(replace(proposal, settings=settings), previewed, session.progress)
@@ -278,6 +281,19 @@ def review_preview(
     for node in preview.nodes:
         if session.is_local and node.nodeid == view.ring.nodeid:
             own_shell.check(name, node.stops)
+
+
+def warn_of_held_payloads(session: Session, view: View, name: str, named: Iterable[str]) -> None:
+    """Say what becomes of a service's payloads that are not among those that are `named` after a change."""
+    definition = view.snapshot.definitions.get(name)
+    kept = list(parse_valid(named))
+    former = definition.named_payloads if definition else ()
+    if dropped := [str(payload) for payload in former if not any(one.covers(payload) for one in kept)]:
+        session.warn(
+            f"{name} no longer names {', '.join(dropped)}:\n"
+            "  On every node, restart policies and autostart stay without effect for these, and guests cannot start.\n"
+            f"  To end that on one node: rm -f {hold_path(name)}"
+        )
 
 
 def _units(view: View, name: str) -> tuple[str, ...]:

@@ -33,6 +33,12 @@ ConditionPathExists=!{file}
 """
 
 
+def hold(service: str, unit: str) -> None:
+    """Block a former unit of a service, and the payloads that it claims. Raises OSError."""
+    file = host_files.hold_path(service, unit)
+    host_files.update(file, _TEXT.format(file=file), durably=True)
+
+
 def release(units: Collection[str], shared: Collection[str] = ()) -> list[str]:
     """Remove the units' guards, and return a notice for each service that leaves holds. Raises OSError.
 
@@ -47,8 +53,7 @@ def release(units: Collection[str], shared: Collection[str] = ()) -> list[str]:
     held = defaultdict(list)
     for unit in leaving:
         if unit in automatic or services[unit] in with_mount or path_exists(host_files.CLAIMS / unit):
-            file = host_files.hold_path(services[unit], unit)
-            host_files.update(file, _TEXT.format(file=file), durably=True)
+            hold(services[unit], unit)
             held[services[unit]].append(unit)
     for unit in units:
         if unit in services and unit.endswith(".mount"):

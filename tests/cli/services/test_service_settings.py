@@ -118,6 +118,15 @@ def test_the_preview_lists_the_payloads_that_are_stopped(site):
     assert list(site.services()) == ["web"]
 
 
+def test_a_change_says_which_payloads_stay_blocked(site):
+    site.changes(f"{ADD} --payload docker:a --payload docker:b")
+    for options, dropped in (("--payload docker:b", "docker:a:"), ("--clear payload", "docker:a, docker:b:")):
+        warning = site.ctl(f"service set web {options} --dry-run").err
+        assert f"web no longer names {dropped}" in warning
+        assert "rm -f /etc/systemd/system/*.d/zz-totemd-hold.web.conf" in warning
+    assert "no longer names" not in site.ctl("service set web --unit b --dry-run").err
+
+
 @pytest.mark.slow
 def test_a_full_store_still_takes_a_change(site):
     site.changes(ADD)

@@ -16,7 +16,7 @@ from typing import Final
 
 from totemd.admin import replica_setup
 from totemd.admin.inviter import RETRY_S, JoinFailed, connect_to_member, rejection
-from totemd.admin.service_units import daemon_unit, expects_runner, has_unit, systemctl
+from totemd.admin.service_units import daemon_unit, expects_runner, has_systemd, has_unit, systemctl
 from totemd.cli.cluster import probing as cluster_probing
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.cluster.unattended.existing_node import report_existing_node
@@ -25,9 +25,11 @@ from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
 from totemd.config.uidgid import access_warnings
 from totemd.daemon.managed.node_files import load_identity
+from totemd.documents import InvalidDocument
 from totemd.errors import BadPacket, OperatorError
 from totemd.host import container
 from totemd.host.addresses import machine_subnets
+from totemd.host.configuration import DEFAULT_FILE
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.tls_frames import receive_frame
 from totemd.ids import NodeId
@@ -342,7 +344,22 @@ class _Attempt:
         self.files.check_paths(configuration, state_dir_given=self._arguments.state_dir is not None)
         for warning in access_warnings(configuration):
             print_warning(warning)
+        # The units belong to the host's own daemon, not to one with another configuration.
+        if reservation.guards and has_systemd() and str(self.files.config) == DEFAULT_FILE:
+            _install_guards(reservation.guards)
         self.files.write_joined(reservation.record, text, keys)
+
+
+def _install_guards(data: bytes) -> None:
+    from totemd.cli.cluster import guards
+
+    try:
+        guards.install(data)
+    except (OSError, InvalidDocument) as error:
+        raise JoinFailed(
+            f"cannot guard the units of the cluster's services: {error}. Repeat this command, or run "
+            "`totemd-services cleanup` to remove the guards that were written"
+        ) from None
 
 
 def _start(arguments: Namespace, files: NodeFiles, *, resumed: bool = False) -> str | None:
@@ -404,7 +421,10 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
 
 
 def _wait_until_guarded(arguments: Namespace, nodeid: NodeId, deadline: float) -> None:
-    """Wait until a boot of this host would start no unit of the cluster's services (OWN-45). Raise JoinFailed."""
+    """Wait until this host's runner has guarded the cluster's services (OWN-45). Raise JoinFailed.
+
+    The guards that came with the join lack what only this host's unit files pull in, and the payloads of agents.
+    """
     if not expects_runner(arguments.socket) or not replica_setup.is_switched_on():
         return
     # The wait for the vote may have used up the time.

@@ -14,18 +14,23 @@ from typing import Final
 
 import trio
 
+from totemd.daemon.managed.joiner_guards import read_guards
 from totemd.daemon.net.frame_reader import FrameReader
-from totemd.errors import BadPacket
+from totemd.errors import BadPacket, OperatorError
+from totemd.host.shortage.threads import in_thread
 from totemd.managed.join.joiner import Close, Propose, Send, SponsorAction
 from totemd.managed.join.messages import (
     FIRST_MAX,
     FROM_JOINER_MAX,
     Message,
+    Refused,
+    Reservation,
     WitnessHello,
     decode,
     encode,
 )
 from totemd.managed.join.sponsor import Sponsor
+from totemd.record import replace
 
 CONNECTIONS_MAX: Final = 16
 """Maximum concurrent connections. Beyond it, the oldest unauthenticated connection is closed."""
@@ -175,8 +180,15 @@ class JoinServer:
             action = actions.pop(0)
             if isinstance(action, Send):
                 if stream is not None:
+                    message = action.message
+                    if isinstance(message, Reservation):
+                        try:
+                            message = replace(message, guards=await in_thread(read_guards, abandon_on_cancel=True))
+                        except OperatorError as error:
+                            # The end of the connection takes the host out of the nodelist again.
+                            message, actions = self._without_guards(error), [Close()]
                     with trio.fail_after(ANSWER_TIMEOUT_S):
-                        await stream.send_all(encode(action.message))
+                        await stream.send_all(encode(message))
             elif isinstance(action, Propose):
                 actions += await self._propose(sponsor, action.kind)
             elif isinstance(action, Close):
@@ -186,6 +198,14 @@ class JoinServer:
                         await stream.receive_some(1)
                 return False
         return True
+
+    def _without_guards(self, error: OperatorError) -> Refused:
+        text = (
+            f"the inviting node cannot tell which units belong to the cluster's services: {error}. "
+            "Check `totemctl files status` there and join again, or get a ticket from another node"
+        )
+        self._log("warning", text)
+        return Refused("guards", (text,))
 
 
 def _peer(stream: trio.SocketStream) -> str:

@@ -23,7 +23,7 @@ from totemd.client._contending import Follower, poll_lease
 from totemd.client.errors import TotemdClientError
 from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
-from totemd.files.reserved import RUNNER_ROLE
+from totemd.files.reserved import RUNNER_ROLE, SERVICES_FLAG
 from totemd.files.trust import root_only
 from totemd.ha import host_files
 from totemd.ha.core.local.check_times import Standbys, standbys_of
@@ -33,7 +33,7 @@ from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_caveats
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.model.memory import capacity_mib
-from totemd.ha.core.model.paths import DEFINITIONS, FLAG, ROOT
+from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 from totemd.ha.core.model.reports import Fitness
 from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
 from totemd.ha.core.node.runner import CRASHES_MAX, Runner
@@ -337,7 +337,7 @@ class RunnerProcess:
             return False
         # While the flag or a drop-in exists, totemd-services.path would start the runner again.
         with suppress(OSError):
-            return not (path_exists(Path(DEFAULT_SOCKET).with_name(FLAG)) or host_files.drop_ins())
+            return not (path_exists(Path(DEFAULT_SOCKET).with_name(SERVICES_FLAG)) or host_files.drop_ins())
         return False
 
     def _show_status(self) -> None:

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.state import State
-from totemd.ha.core.model.paths import DEFINITIONS, FLAG
+from totemd.files.reserved import SERVICES_FLAG
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.paths import path_exists
 
 
@@ -40,4 +41,4 @@ class ServicesFlag(Flag):
             definitions = state.tree.find(DEFINITIONS)
             return definitions is not None and state.tree.has_children(definitions)
 
-        super().__init__(directory / FLAG, is_wanted)
+        super().__init__(directory / SERVICES_FLAG, is_wanted)

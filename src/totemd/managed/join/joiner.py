@@ -7,7 +7,7 @@ The node talks to the member that issued its join ticket:
 3. The member checks that it has quorum and that the node is not a duplicate.
 4. The member requests a network test (`ProbeOrder`), and the node sends the result (`Report`).
 5. The member adds the node to the nodelist without votes, and sends the key and configuration (`Reservation`).
-6. The node writes both to disk (`Stored`), and is told to start its daemon (`Welcome`).
+6. The node guards the units of the cluster's services, writes both to disk (`Stored`), and gets a `Welcome`.
 7. The node enters the ring, and `totemd.managed.completion` gives it its votes.
 
 A lost message or a crash leaves at most a nodelist entry without votes, which `completion` removes again.
@@ -37,7 +37,7 @@ from totemd.managed.join.messages import (
 )
 from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.ticket import Ticket
-from totemd.record import record
+from totemd.record import record, replace
 
 JOIN_TIMEOUT_S: Final = 300
 """A newly added node must enter the ring within this time, or it is removed from the nodelist again."""
@@ -84,7 +84,7 @@ class Probe:
 
 @record
 class Store:
-    """An instruction to the caller to write the cluster keys and then the configuration durably to disk.
+    """An instruction to the caller to write the guards, the cluster keys and then the configuration durably to disk.
 
     The keys are already decrypted. The caller then calls `Joiner.stored`.
     """
@@ -173,7 +173,7 @@ class Joiner:
             return [Probe(message)]
         if isinstance(message, Reservation):
             keys = self._prover.open_keys(message.keys)
-            self._reservation = Reservation(message.nodeid, message.record, keys, message.patience_s)
+            self._reservation = replace(message, keys=keys)
             return [Store(self._reservation)]
         assert self._reservation is not None
         return [Finish(self._reservation.nodeid, self._reservation.patience_s)]

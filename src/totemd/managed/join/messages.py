@@ -51,7 +51,8 @@ FROM_JOINER_MAX: Final = 64 * 1024
 FIRST_MAX: Final = 2048
 """Maximum size in bytes of the first message on a join connection, whose sender is not authenticated yet."""
 
-FROM_MEMBER_MAX: Final = CHANGE_SIZE_MAX + FROM_JOINER_MAX + 64 * 1024
+GUARDS_MAX: Final = 8 * 1024 * 1024
+FROM_MEMBER_MAX: Final = CHANGE_SIZE_MAX + GUARDS_MAX + FROM_JOINER_MAX + 64 * 1024
 """Maximum size in bytes of a message to a joining node. It must have room for the whole configuration."""
 
 KEYS_MAX: Final = 64 * 1024
@@ -136,6 +137,8 @@ class Reservation:
     keys: bytes
     patience_s: int
     """Seconds within which the joining node must enter the ring, or else be removed from the nodelist."""
+    guards: bytes = b""
+    """The units and payloads of the cluster's services, which the node must guard first. Release 0.6 sends none."""
 
 
 @record
@@ -393,6 +396,7 @@ def _reservation(fields: dict[str, Any]) -> Reservation:
         record=_octets_up_to(fields["record"], CHANGE_SIZE_MAX),
         keys=_octets_up_to(fields["keys"], KEYS_MAX),
         patience_s=_number(fields["patience_s"], 0, 1 << 31),
+        guards=_octets_up_to(fields.get("guards", b""), GUARDS_MAX),
     )
 
 

@@ -19,9 +19,6 @@ INQUIRIES: Final = reserved.INQUIRIES
 GUESTS: Final = reserved.GUESTS
 """The definitions of containers and virtual machines."""
 
-FLAG: Final = "services-defined"
-"""No shared file: it is in the store's runtime directory while DEFINITIONS has a file."""
-
 
 def is_runtime_state(path: str) -> bool:
     """Return whether the file `path` holds the runtime state of highly available services, rather than settings.

@@ -174,7 +174,7 @@ guard_libvirt() {
     refused=$(printf '%s\n' "$names" | search -xF -e "libvirt:$1")
     if [ -n "$refused" ]; then
         echo "$1 belongs to a highly available service that this node does not own; see: totemctl service status" >&2
-        echo "If that service was removed, delete its holds: $units/*.d/zz-totemd-hold.SERVICE.conf" >&2
+        echo "If it has left that service, delete the holds: $units/*.d/zz-totemd-hold.SERVICE.conf" >&2
         return 1
     fi
 }

@@ -9,7 +9,7 @@ from stat import S_IMODE
 from typing import Final
 
 from totemd.errors import OperatorError
-from totemd.ha import host_files, programs
+from totemd.ha import holds, host_files, programs
 from totemd.ha.core.model.payload_names import PayloadKind, PayloadName, parse_valid
 from totemd.ha.runner.supervisors import migrations
 from totemd.ha.runner.supervisors.state_files import stamp, text_of
@@ -93,6 +93,7 @@ def install(claims: Mapping[str, Collection[PayloadName]]) -> None:
         supervisors = supervisors_of(name for names in claims.values() for name in names)
         if supervisors:
             _install_script()
+        _hold_dropped_names(claims)
         # A claim that passes to another unit must not lapse in between.
         for unit in sorted(claims, key=lambda unit: not claims[unit]):
             _write_claims(unit, claims[unit])
@@ -101,6 +102,23 @@ def install(claims: Mapping[str, Collection[PayloadName]]) -> None:
             _write(supervisor, _files(supervisor))
     for supervisor in supervisors:
         _load_changes(supervisor)
+
+
+def _hold_dropped_names(claims: Mapping[str, Collection[PayloadName]]) -> None:
+    """Pass the names that no service keeps to a held stand-in unit, or each host's next boot may start them."""
+    installed = _claims_at(stamp(host_files.CLAIMS))
+    for unit, names in claims.items():
+        dropped = set(installed.get(unit, ())).difference(names)
+        for other, kept in {**installed, **claims}.items() if dropped else ():
+            if service_of(other):
+                dropped = {name for name in dropped if not any(one.covers(name) for one in kept)}
+        if dropped:
+            service = service_of(unit)
+            stand_in = f"totemd-former-payloads-{service}.service"
+            if host_files.holds_of(stand_in):
+                dropped |= _claims_at(object()).get(stand_in, set())
+            _write_claims(stand_in, dropped)
+            holds.hold(service, stand_in)
 
 
 def _end_held_claims(taken: Collection[PayloadName]) -> None:

@@ -307,17 +307,14 @@ class DiskStep(Step):
         self._rejoin(self.node)
 
     def join_and_reset(self) -> None:
-        """A new host has the enabled units, and loses power as soon as its join has succeeded."""
+        """A new host has the enabled units, and loses power before its daemon has ever run."""
         node = self.standby
         self._unguard(node, "totemctl cluster leave")
         names = partial(self.cluster.shell, others(node)[0], "totemctl cmap list nodelist.")
         self.judge.wait("command failed", lambda: f"{node} is still listed" if node in names() else "")
         self.cluster.shell(node, "rm -f /etc/systemd/system/*.d/zz-totemd-hold.*; systemctl daemon-reload")
-        # Its runner is slow to start, as on a busy host.
-        delay = "/run/systemd/system/totemd-services.service.d/slow.conf"
-        self.cluster.node(node).write(delay, "[Service]\nExecStartPre=sleep 8\n")
-        self.cluster.shell(node, "systemctl daemon-reload")
-        self._join(node)
+        self._join(node, "--no-start")
+        self.cluster.node(node).flush()
         with self._booting([node]):
             self.cluster.power_off(self.cluster.node(node))
         self._take_back(node)
@@ -375,10 +372,10 @@ class DiskStep(Step):
         self._join(node)
         self._take_back(node)
 
-    def _join(self, node: str) -> None:
+    def _join(self, node: str, options: str = "") -> None:
         ticket = self.cluster.shell(others(node)[0], "totemctl cluster invite")
         self.cluster.shell(node, "systemctl stop totemd")
-        self.cluster.shell(node, "totemctl cluster join --replace && systemctl enable totemd", ticket)
+        self.cluster.shell(node, f"totemctl cluster join --replace {options} && systemctl enable totemd", ticket)
 
     def _take_back(self, node: str) -> None:
         """Require that a host can run the service again."""
