@@ -109,6 +109,15 @@ def test_a_kill_removes_what_is_stacked_on_the_disk(kind):
 
 
 @pytest.mark.root
+@pytest.mark.parametrize(("path", "is_spared"), [("/run/a b/sub", True), ("/run/inner", False)])
+def test_a_kill_frees_an_image_that_only_another_namespace_has_mounted(path, is_spared):
+    """The image's loop device keeps the host from unmounting the disk."""
+    script = f"cd /run/a?b; mkfs.ext4 -q image 4M; mount --mkdir -o loop image '{path}'"
+    names = "others, users" if is_spared else "users, others"
+    run("ext4", f"sh({script!r}); {names} = {started([PRIVATE, PRIVATE])}, []{KILL}")
+
+
+@pytest.mark.root
 @pytest.mark.parametrize("kind", ["ext4", "xfs"])
 def test_users_are_found_after_a_lazy_unmount(kind):
     script = "cd /run/a?b; mkfs.ext4 -q image 4M; mount --mkdir -o loop image /run/inner; umount -l /run/a?b"

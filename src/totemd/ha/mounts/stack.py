@@ -60,6 +60,7 @@ class Stack:
         while len(found := _with_submounts(self.host, self._belongs)) > len(self.mounts):
             self.mounts, self.paths = found, {mount.path for mount in found}
             self._add_loops(lambda path: is_below(path, self.paths))
+        self._unmounted = self.disks - {mount.disk for mount in self.mounts}
 
     def _belongs(self, mount: Mount) -> bool:
         layers = _LAYERS.findall(mount.super_options) if mount.kind == "overlay" and mount.path != "/" else ()
@@ -95,6 +96,10 @@ class Stack:
         own = {(mount.device, mount.root, mount.path) for mount in self.mounts}
         return _with_submounts(mounts, lambda one: one.disk in self.disks or (one.device, one.root, one.path) in own)
 
+    def are_left_behind(self, copies: list[Mount]) -> bool:
+        """Return whether these copies have a disk that the host has unmounted. Until then, that may yet propagate."""
+        return any(mount.disk in self._unmounted for mount in copies)
+
     def is_inherited(self, mounts: list[Mount]) -> bool:
         """Return whether a namespace has the disks only because it began as a copy of the host's."""
         ours, theirs = ({(one.device, one.root) for one in each if one.path == "/"} for each in (self.host, mounts))
@@ -117,9 +122,10 @@ class Stack:
                 fcntl.ioctl(descriptor, _LOOP_CLR_FD)
                 done.append(f"detached {loop}")
         done += [f"unmounted {path}" for path in self._unmount(self.mounts)]
-        if self.disks and not self.mounts:
+        if self._unmounted:
             for pids, mounts in namespaces(processes()):
-                if (copies := self.copies(mounts)) and self.is_inherited(mounts):
+                copies = self.copies(mounts)
+                if self.are_left_behind(copies) and self.is_inherited(mounts):
                     with suppress(OSError), _namespace_of(pids[0]):
                         done += [
                             f"unmounted {path} in the namespace of pid {pids[0]}" for path in self._unmount(copies)

@@ -86,8 +86,7 @@ class _Search:
             self._disks.update(mount.device for mount in copies if mount.disk in stack.disks)
             if not copies:
                 self._strangers.update(group)
-            # Until the host has unmounted the disk, that may yet propagate.
-            elif not (stack.mounts or stack.is_inherited(mounts)):
+            elif stack.are_left_behind(copies) and not stack.is_inherited(mounts):
                 self._containers.update(group)
         self._networks: set[str] = set()
         self._links = set(stack.loops)
