@@ -236,10 +236,6 @@ class Episode:
             self._expect_arrivals(expected, host, first, f"a takeover from {host} was promised")
             if len(expected) < len(leaving):
                 judge.safety.watch(cut_at + TAKEOVER_S - time.monotonic())
-        has_full_disk = any(fault.kind is faults.KINDS["full-disk"] and fault.host != host for fault in judge.faults)
-        if has_full_disk and forecast and not forecast.has_files:
-            # Any file that shrinks leaves room for the store's small writes, so this bad news need not come true.
-            return
         for name, successor in self._arrivals(leaving, host, first).items():
             if name not in expected:
                 raise judge.violation("false alarm", f"{name} had no takeover, but {successor} serves it")
