@@ -10,7 +10,7 @@ from totemd_lab.failover.graphs import SHAPES
 from totemd_lab.failover.rounds import draw, play
 from totemd_lab.failover.steps import STEPS
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(1200), pytest.mark.long]
 
 SEEDS = (4, 5)
 
