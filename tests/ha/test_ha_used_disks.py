@@ -64,11 +64,15 @@ def found(monkeypatch):
     return examine
 
 
-@pytest.mark.parametrize("app", [REQUIRES, {"ExecStart": [("/bin/db", ["db", "--data=/srv/data/db/"])]}])
+def starts(argument):
+    return {"ExecStart": [("/bin/sh", ["sh", "-c", argument])]}
+
+
+@pytest.mark.parametrize("app", [REQUIRES, starts("db --data=/srv/data/db/"), starts("date >>/srv/data; sync")])
 def test_a_mount_that_a_unit_names_counts_until_the_stop(found, app):
     changes = []
     source = used_disks.UsedDisks(lambda: changes.append(dict(source.found)))
-    assert found({}, source=source) == {}
+    assert found(starts("curl http://a/srv/data >/srv/database"), source=source) == {}
     for state in (State.RUNNING, State.RUNNING, State.STOPPED):
         found(app, source=source, state=state)
     assert changes == [{"app.service": "/srv/data"}, {}]

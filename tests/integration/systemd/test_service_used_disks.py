@@ -26,7 +26,8 @@ UNITS = {
     "hand.service": f"[Unit]\nRequiresMountsFor=/srv/by-hand\n{SLEEPS}",
     "boot.service": f"[Unit]\nRequiresMountsFor=/srv/boot\n{SLEEPS}",
     "local.service": f"{SLEEPS}WorkingDirectory=/srv/local\n",
-    "plain.service": f"{SLEEPS}ExecStartPre=sleep 2\nStateDirectory=plain\n",
+    # That is a mount from before systemd's start, as an initrd makes them.
+    "plain.service": f"{SLEEPS}ExecStartPre=sleep 2\nWorkingDirectory=/lab/out\n",
 }
 DISKS = ("program", "private", "by-hand", "boot", "local", "unrelated")
 

@@ -5,6 +5,7 @@ unit uses it. It is the host's own if the boot mounts it, unless another node wo
 """
 
 import os
+import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
@@ -23,6 +24,8 @@ from totemd.host.shortage.failures import unless_shortage
 
 PAUSE_MIN_S: Final = 1.0
 PAUSE_MAX_S: Final = 15.0
+
+_PATH: Final = re.compile(r"""(?<![\w.:/-])/[^\s"';&|<>()]+""")
 
 
 def _programs(scope: Scope) -> list[Unit]:
@@ -84,7 +87,7 @@ def _used_mounts(units: Iterable[Unit]) -> Iterator[tuple[str, str]]:
     host = table.read()
     for unit in units:
         named = [table.mount_point(name) for name in unit.after if name.endswith(".mount")]
-        named += (word.rpartition("=")[2] for words in unit.starts for word in words)
+        named += (path for words in unit.starts for word in words for path in _PATH.findall(word))
         pids = sorted(cgroups.processes(unit.name))[:PROCESSES_MAX]
         views = {pid: mounts for group, mounts in namespaces(pids) for pid in group}
         used = _holding(named, host)
