@@ -62,11 +62,17 @@ class Job:
         self.timer = "dead"
         self.elapse_us = 0
         self.ticket = 0
+        self.run_s = RUN_S
         self.is_queued = False
         self.scope = trio.CancelScope()
         self.step = dict(NEVER_RAN)
         """What systemd shows of a command that the job wants, without an order between them."""
         self.is_step_queued = False
+
+    @property
+    def pulled(self):
+        """The other job, if this one requires it."""
+        return self.host.units["b"] if self.host.world.is_chained and self.name == "a" else None
 
     def start_timer(self):
         self.timer, self.elapse_us = "waiting", next_period_us((), now_us())
@@ -76,9 +82,13 @@ class Job:
         self.start()
 
     def start(self):
+        if self.shown["ActiveState"] == "activating":
+            return
         if self.host.is_owner:
             self.is_queued, self.ticket = True, self.ticket or next(_tickets)
             self.is_step_queued = bool(self.host.world.step_s)
+            if self.pulled:
+                self.pulled.start()
             self.host.wake()
         else:
             self.finish()
@@ -92,16 +102,20 @@ class Job:
 
     async def run_step(self):
         self.host.world.steps.append((self.host.nodeid, int(trio.current_time())))
-        self.step = NEVER_RAN | {"ActiveState": "activating", "InactiveExitTimestamp": now_us()}
         await trio.sleep(self.host.world.step_s)
         self.step |= {"ActiveState": "inactive", "Result": self.host.world.step_result}
+        self.step["InactiveEnterTimestamp"] = now_us()
         self.is_step_queued = False
         self.host.wake()
 
     def end_gate(self):
         self.ticket = 0
-        if self.is_step_queued and self.host.is_owner:
-            self.host.world.tasks.start_soon(self.run_step)
+        units = self.host.units.values()
+        for unit in units:
+            is_held = any(one.ticket for one in units if unit in (one, one.pulled))
+            if unit.is_step_queued and unit.step["ActiveState"] == "inactive" and self.host.is_owner and not is_held:
+                unit.step |= {"ActiveState": "activating", "InactiveExitTimestamp": now_us()}
+                self.host.world.tasks.start_soon(unit.run_step)
 
     async def run(self):
         await trio.sleep(self.host.world.signal_s)
@@ -114,7 +128,8 @@ class Job:
         self.shown |= {"ActiveState": "activating", "InactiveExitTimestamp": now_us(), "Result": "success"}
         self.host.wake()
         with trio.CancelScope() as self.scope:
-            await trio.sleep(RUN_S)
+            await trio.sleep(self.run_s)
+        self.shown["InactiveEnterTimestamp"] = now_us()
         if self.scope.cancelled_caught:
             self.finish(ActiveState="failed", Result="signal", ExecMainCode=2)
         elif status := self.host.world.status:
@@ -148,12 +163,13 @@ class Host:
 
         self.runner.cancel()
         self.runner = trio.CancelScope()
-        self.shared = jobs.SharedJobs(self, cluster_version)
-        self.jobs = jobs.Jobs("web", self.nodeid, self, self.shared, lambda: None)
+        self.shared = jobs.SharedJobs(self, self.nodeid, cluster_version)
+        self.jobs = jobs.Jobs("web", self, self.shared, lambda: None)
         scope = Scope()
         for name in NAMES:
             step = make_unit(f"{name}.step.service", Type="oneshot", TimeoutStartUSec=3600 * S)
-            job = make_unit(f"{name}.service", Requires=[host_files.gate_of(f"{name}.service")], Wants=[step.name])
+            required = [host_files.gate_of(f"{name}.service"), *(["b.service"] if self.units[name].pulled else [])]
+            job = make_unit(f"{name}.service", Requires=required, Wants=[step.name])
             if self.world.step_s:
                 scope.members[step.name] = Member(step, "")
             scope.members[job.name] = Member(job, "")
@@ -211,13 +227,15 @@ class Host:
 
     def watch(self, name, changed):
         state = UnitState(changed)
-        state.active = "inactive" if ".step." in name else "unknown"
+        state.active = "unknown" if name.startswith(host_files.GATE_PREFIX) else "inactive"
         return state
 
     async def refresh(self, names):
         return {name: "activating" if self._unit(name).ticket else "inactive" for name in names}
 
-    async def get(self, name, _interface, _key):
+    async def get(self, name, _interface, key):
+        if key != "InvocationID":
+            return (await self.properties(name))[key]
         return self._unit(name).ticket.to_bytes(16)
 
     async def properties(self, name):
@@ -245,17 +263,27 @@ class Host:
             raise OSError("refused")
         self._unit(name).start()
 
-    def stop(self, name):
+    def stop(self, name, mode="replace"):
+        unit = self._unit(name)
         if ".step." in name:
-            self._unit(name).is_step_queued = False
+            unit.is_step_queued = False
+        elif not name.startswith(host_files.GATE_PREFIX):
+            unit.finish()
+        elif mode == "replace":
+            for puller in self.units.values():
+                if puller.pulled is unit:
+                    puller.scope.cancel()
+            unit.end_gate()
+            unit.finish()
         else:
-            self._unit(name).end_gate()
-            self._unit(name).finish()
+            assert not unit.is_queued
+            unit.end_gate()
+            self.wake()
 
 
 class World:
     is_upgraded = True
-    loses_replies = refuses_starts = False
+    loses_replies = refuses_starts = is_chained = False
     write_s = 0.1
     status = signal_s = step_s = 0
     step_result = "success"
@@ -396,18 +424,46 @@ async def test_a_run_lasts_as_long_as_its_steps_and_fails_with_them(cluster, aut
 
 
 @pytest.mark.trio
-async def test_a_timer_that_fires_for_a_served_moment_starts_nothing(cluster, autojump_clock):
-    async with cluster(step_s=1) as (world, one, two):
+@pytest.mark.parametrize("is_chained", [False, True])
+@pytest.mark.parametrize("names", ["a", "b", "ab"])
+async def test_a_timer_that_fires_for_a_served_moment_starts_nothing(cluster, autojump_clock, is_chained, names):
+    async with cluster(step_s=1, is_chained=is_chained) as (world, one, two):
         await until(26)
         await one.release()
         two.take()
         # As with a clock that is behind, or an old stamp on this host.
-        for unit in two.units.values():
+        for unit in map(two.units.get, names):
             unit.elapse_us -= PERIOD_S * S
             unit.fire()
         await until(42)
         assert world.ran((1, 20), (2, 40))
         assert world.steps == [(1, 20)] * 2 + [(2, 40)] * 2
+
+
+@pytest.mark.trio
+async def test_a_repeat_does_not_take_a_step_from_another_jobs_run(cluster, autojump_clock):
+    async with cluster(step_s=1, is_chained=True) as (world, one, _):
+        await until(30)
+        one.units["a"].start()
+        one.units["b"].elapse_us -= PERIOD_S * S
+        one.units["b"].fire()
+        await until(39)
+        assert world.ran((1, 20), (1, 30))
+        assert world.steps == [(1, 20)] * 2 + [(1, 30)] * 2
+
+
+@pytest.mark.trio
+async def test_a_run_that_a_move_waits_for_gets_each_step_once(cluster, autojump_clock):
+    async with cluster(step_s=1, is_chained=True, signal_s=1) as (world, one, _):
+        await until(10)
+        one.units["a"].run_s = 20
+        one.units["a"].start()
+        await until(10.8)
+        one.jobs.hold(is_held=True)
+        # Both timers fire meanwhile, and only the first job is still running then.
+        await until(35)
+        assert world.runs == {"a": [(1, 11)], "b": [(1, 12)]}
+        assert (len(world.steps), one.failures, one.jobs.running) == (2, [], None)
 
 
 @pytest.mark.trio
@@ -427,13 +483,20 @@ async def test_a_commit_that_lands_after_the_stop_leaves_the_run_owed(cluster, a
 
 @pytest.mark.trio
 @pytest.mark.parametrize("is_cut_off", [False, True])
-async def test_an_interrupted_run_is_named_until_the_next_success_and_not_repeated(cluster, autojump_clock, is_cut_off):
-    async with cluster() as (world, one, two):
+@pytest.mark.parametrize("loses_replies", [False, True])
+async def test_an_interrupted_run_is_named_once_until_the_next_success_and_not_repeated(
+    cluster, autojump_clock, is_cut_off, loses_replies
+):
+    async with cluster(loses_replies=loses_replies) as (world, one, two):
         await until(21)
         assert one.jobs.running == (jobs.MOVE_WAIT_S, "b.service")
         one.is_connected = not is_cut_off
         await one.release()
         two.take()
+        await until(30)
+        one.is_connected = True
+        one.read()
+        two.start_runner()
         await until(42)
         assert two.failures == [f"job-failed:{name}.service/20270115T080020Z" for name in NAMES]
         assert all(map(is_momentary, two.failures))
@@ -569,27 +632,34 @@ def test_a_target_that_was_reached_has_succeeded(active, sub):
     assert jobs.last_run(shown, "", 1).result == "success"
 
 
-def test_a_timers_job_has_a_gate_and_what_only_it_pulls_in_waits_for_that():
+def test_a_timers_job_has_a_gate_and_what_only_jobs_pull_in_waits_for_all_their_gates():
     edges = [("a.timer", "Triggers", "a.target"), ("b.timer", "Triggers", "b.service")]
     edges += [("c.timer", "Triggers", "c.service"), ("app.service", "Requires", "c.service")]
     edges += [("a.target", "Wants", "a1.service"), ("a1.service", "Requires", "a2.service")]
     edges += [("app.service", "Wants", "b.service"), ("app.service", "Wants", "common.service")]
-    edges += [("a.target", "Wants", "common.service")]
+    edges += [("a.target", "Wants", "common.service"), ("d.timer", "Triggers", "d.service")]
+    edges += [("d.service", "Wants", "a2.service"), ("a.target", "Wants", "d.service")]
+    edges += [("e.path", "Triggers", "e.service"), ("a.target", "Wants", "e.service")]
 
     async def describe(name):
         unit = await describer(edges)(name)
         unit.enabled = name == "a1.service"
         return unit
 
-    listed = ("app.service", "a.timer", "b.timer", "c.timer")
+    listed = ("app.service", "a.timer", "b.timer", "c.timer", "d.timer", "e.path")
     scope = trio.run(resolve, [Request("web", Resources(listed))], describe)["web"]
     assert scope.start_order == list(listed)
     guards = dict(inventory._guards_for("web", scope, waits_for_mount=False))
     assert {unit: lines for unit in guards if (lines := re.findall(r".*=totemd-gate-.*", guards[unit].text))} == {
         "a.target": ["Requires=totemd-gate-a.target.service", "After=totemd-gate-a.target.service"],
         "a1.service": ["After=totemd-gate-a.target.service"],
-        "a2.service": ["After=totemd-gate-a.target.service"],
+        "a2.service": ["After=totemd-gate-a.target.service totemd-gate-d.service"],
         "b.service": ["Requires=totemd-gate-b.service", "After=totemd-gate-b.service"],
+        "d.service": [
+            "Requires=totemd-gate-d.service",
+            "After=totemd-gate-d.service",
+            "After=totemd-gate-a.target.service",
+        ],
     }
 
 

@@ -92,7 +92,7 @@ class Host:
             scheduler=Scheduler(self._tasks, self.complaints.append),
             kill=self.killed.append,
             deadman=deadman,
-            jobs=None,
+            jobs=SimpleNamespace(nodeid=1),
             changed=nothing,
             publish_log=nothing,
             standbys=lambda _: Standbys(),

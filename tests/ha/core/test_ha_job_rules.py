@@ -8,7 +8,7 @@ from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.local.jobs import Action, JobState, Schedule, credible, decide, end_here, follow
 from totemd.ha.core.model.definitions import Policy
 from totemd.ha.core.model.job_runs import JobRecord, JobRecords, Run, Stamp
-from totemd.ha.core.model.migrations import job_record
+from totemd.ha.core.model.migrations import with_stamps
 from totemd.ha.core.model.paths import POLICY
 from totemd.ha.core.ports import Purpose, RunningJob
 from totemd.ownership.states import State
@@ -39,7 +39,10 @@ def test_a_run_is_committed_before_its_gate_opens(is_due):
         (IDLE, WAITING, Schedule(has_fired=True), Action.CANCEL),
         (IDLE, replace(WAITING, is_queued=False), DUE, Action.CANCEL),
         (IDLE, replace(WAITING, ticket="old"), DUE, Action.CANCEL),
-        (IDLE, WAITING, replace(DUE, is_held=True), Action.NONE),
+        (IDLE, WAITING, replace(DUE, is_held=True), Action.CANCEL),
+        (IDLE, replace(WAITING, follows_gate=True), DUE, Action.NONE),
+        (IDLE, replace(WAITING, follows_gate=True), Schedule(has_fired=True), Action.NONE),
+        (IDLE, replace(WAITING, is_pulled=True, is_queued=False), DUE, Action.CANCEL),
         (IDLE, replace(WAITING, is_up=True), DUE, Action.OPEN),
         (BUSY, replace(WAITING, ticket="next"), DUE, Action.NONE),
         (BUSY, HERE, DUE, Action.NONE),
@@ -66,6 +69,12 @@ def test_steps_that_change_no_record(stored, state, schedule, action):
 )
 def test_a_missed_moment_that_is_not_owed_is_forgotten(stored, schedule):
     assert decide(stored, HERE, schedule) == (replace(stored, served_us=NOW, since=schedule.since), Action.NONE)
+
+
+@pytest.mark.parametrize("schedule", [Schedule(has_fired=True, since=3), Schedule(is_held=True, since=3)])
+def test_the_step_of_a_committed_run_is_neither_a_repeat_nor_held(schedule):
+    committed = replace(IDLE, last=replace(RUN, started_us=NOW))
+    assert decide(IDLE, replace(WAITING, is_pulled=True), schedule) == (committed, Action.NONE)
 
 
 def test_runs_are_owed_from_when_nothing_is_due():
@@ -104,12 +113,13 @@ def test_only_the_next_owner_calls_a_run_interrupted_and_only_its_own_node_corre
     assert follow(BUSY, HERE, {"other": Run(result="success")}) == BUSY
     assert follow(BUSY, JobState(2, NOW, is_owner=False), {}) == BUSY
     lost = follow(BUSY, JobState(2, NOW, is_owner=True), {})
-    assert lost.failure == lost.last == replace(RUN, result="interrupted")
+    assert lost.failure == lost.last == replace(RUN, result="interrupted", ended_by=2)
+    assert follow(lost, HERE, {"t": Run(result="interrupted")}) == lost
     assert lost.served_us == 100
     postponed = follow(lost, HERE, {"t": Run(result="postponed")})
     assert (postponed.served_us, postponed.failure) == (50, Run())
     failed = follow(lost, HERE, {"t": Run(result="exit-code", exit_status=3)})
-    assert failed.failure == replace(RUN, result="exit-code", exit_status=3)
+    assert failed.failure == replace(RUN, result="exit-code", exit_status=3, ended_by=1)
     assert follow(failed, HERE, {"t": Run(result="postponed")}) == failed
 
 
@@ -162,7 +172,14 @@ def test_a_write_keeps_the_other_records_except_those_of_removed_services():
     assert stored.jobs == (BUSY, other)
     assert stored.stamps == (Stamp("web", "a.timer", 100), Stamp("db", "b.timer", 7), Stamp("db", "c.timer", 7))
     assert stored.including([], ["web"]) == JobRecords((BUSY,), stored.stamps[:1])
-    assert job_record(stored, "db", "b.service", other.timers) == other
+
+
+@pytest.mark.parametrize(("fired_us", "served_us"), [(49, 50), (51, 51)])
+def test_the_latest_stamp_of_a_jobs_own_timers_counts(fired_us, served_us):
+    stored = replace(IDLE, timers=("a.timer", "b.timer", "new.timer"))
+    times = {"a.timer": 1, "b.timer": fired_us, "other.timer": 99}
+    stamps = {timer: Stamp("web", timer, at_us) for timer, at_us in times.items()}
+    assert with_stamps(stored, stamps) == replace(stored, served_us=served_us)
 
 
 MOVES = {

@@ -34,6 +34,12 @@ INDIRECT = {
     "wrapper.service": "[Unit]\nWants=wanted.service\n[Service]\nType=oneshot\nExecStart=true\n",
     "wanted.service": STEP,
 }
+SHARED = {
+    "first.service": "[Unit]\nWants=common.service timed.service\n[Service]\nType=oneshot\nExecStart=true\n",
+    "second.service": "[Unit]\nRequires=common.service timed.service\n" + STEP.replace("finish-steps", "finish-second"),
+    "common.service": STEP,
+    "timed.service": STEP,
+}
 
 
 class Site(BootedCluster):
@@ -187,6 +193,52 @@ def test_the_units_that_a_job_pulls_in_are_a_part_of_its_run(site):
     assert site.node("ling").property("batch.timer", "LastTriggerUSec")
     assert (sorted(site.runs("steps")), results()) == (once, ["success"] * 2)
     site.ctl("service remove batch")
+
+
+def test_a_program_that_two_jobs_share_or_that_has_a_timer_runs_only_when_one_of_them_is_committed(site):
+    def results():
+        return [one["result"] for one in site.service("shared")["timers"]]
+
+    def calendar(at):
+        return time.strftime("OnCalendar=%F %T UTC\n", time.gmtime(at))
+
+    def is_idle(name):
+        return "No jobs" in site.shell(name, "systemctl list-jobs")
+
+    later = time.time() + 40
+    schedule = f"[Timer]\nAccuracySec=1ms\nPersistent=true\n{calendar(time.time() - 60)}OnCalendar=2099-01-01\n"
+    timers = {"first.timer": schedule + calendar(later), "second.timer": schedule}
+    timers["timed.timer"] = schedule + calendar(later + 3)
+    for host in site.nodes:
+        (host.out / "steps").unlink(missing_ok=True)
+        for name, text in (SHARED | timers).items():
+            host.write(f"/etc/systemd/system/{name}", text)
+        host.must("sh", "-c", "systemctl daemon-reload; rm -f /run/finish-steps; mkdir -p /var/lib/systemd/timers")
+        host.must("touch", "-d", "yesterday", *(f"/var/lib/systemd/timers/stamp-{name}" for name in timers))
+    site.ctl(f"service add shared --unit {' --unit '.join(timers)} --prefer hake,ling,tope")
+    site.wait("all begin", lambda: results() == ["running"] * 3)
+    for host in site.nodes:
+        host.must("touch", "/run/finish-steps")
+    once = [("hake", "common"), ("hake", "second"), ("hake", "timed")]
+    site.wait("only one goes on", lambda: results() == ["success", "running", "success"])
+
+    # Two timers fire while the move waits for the third job, which requires their programs.
+    site.ctl("service move shared ling --no-wait")
+    assert time.time() < later - 2
+    time.sleep(later + 6 - time.time())
+    assert (sorted(site.runs("steps")), results()) == (once, ["success", "running", "success"])
+    site.shell("hake", "touch /run/finish-second")
+    site.wait("ling catches up", lambda: {("ling", "common"), ("ling", "timed")} <= set(site.runs("steps")))
+    site.wait("all have ended", lambda: is_idle("ling") and results() == ["success"] * 3)
+    runs = site.runs("steps")
+    assert runs.count(("ling", "common")) == 1
+    assert ("ling", "second") not in runs
+
+    site.ctl("service move shared tope")
+    site.wait("tope drops the repeats", lambda: is_idle("tope"))
+    assert all(site.node("tope").property(name, "LastTriggerUSec") for name in timers)
+    assert (site.runs("steps"), results()) == (runs, ["success"] * 3)
+    site.ctl("service remove shared")
 
 
 def test_a_stop_interrupts_the_job(site):

@@ -688,13 +688,13 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
     previous = dict(zip(started[1:], started, strict=False))
     # A unit that the service needs runs at each of its starts anyway.
     gated = [job for job, timers in scope.jobs().items() if timers and scope.members[job].role < Role.NEEDED]
-    gates = {step: host_files.gate_of(job) for job in gated for step in scope.steps(job)}
+    steps = {host_files.gate_of(job): scope.steps(job) for job in gated}
     for unit, member in scope.members.items():
         if member.role >= Role.NEEDED or template_of(unit) not in scope.also_guarded:
             after = previous.get(unit, "")
             if after and unit in scope.members[after].unit.after:
                 after = ""
-            after = after or gates.get(unit, "")
+            after = after or " ".join(gate for gate in steps if unit in steps[gate])
             if waits_for_mount and _can_follow_mount(member.unit):
                 after = f"{after} {MOUNT_UNIT}".lstrip()
             outlasting = _outlasting(member.unit, scope)

@@ -202,7 +202,7 @@ class RunnerProcess:
             self._obey,
         )
         self._to_kill: list[Footprint] = []
-        self._jobs = SharedJobs(self, self._inquiries.cluster_version)
+        self._jobs = SharedJobs(self, me.nodeid, self._inquiries.cluster_version)
         scheduler = Scheduler(tasks, self._log_rate_limited)
         for source in (WatchdogWatch(watchdog), *all_hazards()):
             scheduler.add(source)

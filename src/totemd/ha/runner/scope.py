@@ -132,11 +132,12 @@ class Scope:
         return jobs
 
     def steps(self, job: str) -> list[str]:
-        """Return the programs that start only because this job pulls them in. They are a part of its runs."""
-        triggered = {name for member in self.members.values() for name in member.unit.triggers}
+        """Return the programs and targets that this job pulls in, and that nothing but timers and jobs starts."""
+        listeners = (member.unit for member in self.members.values() if member.unit.kind != "timer")
+        triggered = {name for unit in listeners for name in unit.triggers}
         others = {name for name, member in self.members.items() if member.role or name in triggered} - {job}
         own = self.reach([job], _pulled) - self.reach(others, _pulled) - {job}
-        return sorted(name for name in own if name.endswith(".service"))
+        return sorted(name for name in own if name.endswith((".service", ".target")))
 
     def reach(self, names: Iterable[str], edges: Callable[[Unit], Iterable[str]]) -> set[str]:
         """Return these members, and all to which the edges lead from them."""

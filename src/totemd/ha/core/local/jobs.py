@@ -5,6 +5,9 @@ and opens the gate only when it reads that run back. The commit moves `served_us
 node starts the job for them again, whatever its clock and its timers say. A moment that is due, and for which no timer
 is going to fire, was missed: the owner then starts the job itself.
 
+The programs that a job pulls in are its steps. Each waits at the gates of all jobs that pull it in, and its start is
+dropped with the last start that wants it. A step may be a job itself, and is then decided after those that pull it in.
+
 Both functions return the record as it should be. The host acts only once the stored one is equal to that.
 """
 
@@ -40,6 +43,10 @@ class JobState:
     """Whether its last start has failed for that reason."""
     last: Run = Run()
     """Its latest run on this host, unless systemd has forgotten that."""
+    follows_gate: bool = False
+    """Whether a job that pulls it in still waits at its own gate."""
+    is_pulled: bool = False
+    """Whether another job's run has yet to get this one as a step."""
 
 
 @record
@@ -63,7 +70,7 @@ class Action(Enum):
     NONE = auto()
     OPEN = auto()
     CANCEL = auto()
-    """Drop the start that waits."""
+    """Drop the start that waits. A moment that is due stays so."""
     CATCH_UP = auto()
 
 
@@ -100,10 +107,10 @@ def follow(stored: JobRecord, state: JobState, ends: Mapping[str, Run]) -> JobRe
     last = stored.last
     # A node that was cut off knows better than its successor.
     if last.result in (RUNNING, INTERRUPTED) and (end := ends.get(last.ticket)):
-        last = replace(last, result=end.result, exit_status=end.exit_status)
+        last = replace(last, result=end.result, exit_status=end.exit_status, ended_by=state.nodeid)
     elif last.result == RUNNING and last.nodeid != state.nodeid and state.is_owner:
-        last = replace(last, result=INTERRUPTED)
-    if last != stored.last:
+        last = replace(last, result=INTERRUPTED, ended_by=state.nodeid)
+    if last.result != stored.last.result:
         return stored.with_run(last)
     if state.is_owner and last.result != RUNNING and (seen := _uncommitted_run(stored, state)):
         return stored.with_run(seen)
@@ -133,7 +140,7 @@ def decide(stored: JobRecord, state: JobState, schedule: Schedule) -> tuple[JobR
     last = stored.last
     if state.ticket and (state.is_up or (last.result == RUNNING and last.ticket == state.ticket)):
         return stored, Action.OPEN
-    if last.result == RUNNING:
+    if last.result == RUNNING or state.follows_gate:
         return stored, Action.NONE
     if state.ticket:
         return _admit(stored, state, schedule)
@@ -149,10 +156,10 @@ def decide(stored: JobRecord, state: JobState, schedule: Schedule) -> tuple[JobR
 def _admit(stored: JobRecord, state: JobState, schedule: Schedule) -> tuple[JobRecord, Action]:
     is_repeat = schedule.has_fired and not schedule.is_due
     is_abandoned = not (state.is_queued or state.lacks_dependency)
-    if is_repeat or is_abandoned or stored.last.ticket == state.ticket:
+    # A start that waited for the move would hold up the steps that it shares with a running job.
+    is_unwanted = (is_repeat or schedule.is_held) and not state.is_pulled
+    if is_unwanted or is_abandoned or stored.last.ticket == state.ticket:
         return stored, Action.CANCEL
-    if schedule.is_held:
-        return stored, Action.NONE
     result = RUNNING if state.is_queued else "dependency"
     run = Run(state.now_us, result, nodeid=state.nodeid, ticket=state.ticket, served_before_us=stored.served_us)
     served_us = state.now_us if schedule.is_due else stored.served_us

@@ -31,6 +31,8 @@ class Run:
     """Identifies the run on its node, also to a later runner."""
     served_before_us: int = 0
     """The value of `JobRecord.served_us` that a postponement brings back."""
+    ended_by: NodeId = 0
+    """The node that has recorded the result. Two nodes may try to record the same one."""
 
     @property
     def has_failed(self) -> bool:

@@ -4,14 +4,14 @@ Only confirmed payloads are converted on disk. A write to a held record would st
 a node itself writes its report. Otherwise `decode` suffices: it ignores unknown keys, and a missing one is the default.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from totemd.ha.core.model import warning_kinds as kinds
 from totemd.ha.core.model.conditions import Condition, Effect
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.entries import as_condition
-from totemd.ha.core.model.job_runs import JobRecord, JobRecords
+from totemd.ha.core.model.job_runs import JobRecord, Stamp
 from totemd.ha.core.model.observation import Ability, Activity
 from totemd.ha.core.model.payload_names import PayloadName, parse_valid
 from totemd.ha.core.model.reports import Fitness, ManagedUnit
@@ -61,11 +61,10 @@ def _problem_of(entry: Fitness) -> Condition:
     return Condition(kind, "", entry.problem, Effect.BARS, is_certain=not (is_blind or is_in_doubt))
 
 
-def job_record(stored: JobRecords, service: str, job: str, timers: Sequence[str]) -> JobRecord:
-    """Return a job's record. Release 0.6 writes only stamps: when each persistent timer has last fired."""
-    found = next((one for one in stored.jobs if one.job == job), JobRecord(service, job))
-    served_us = max([found.served_us, *(stamp.at_us for stamp in stored.stamps if stamp.timer in timers)])
-    return replace(found, service=service, timers=tuple(timers), served_us=served_us)
+def with_stamps(record: JobRecord, stamps: Mapping[str, Stamp]) -> JobRecord:
+    """Add what release 0.6 writes instead of a job's record: when each persistent timer has last fired."""
+    fired_us = (stamps[timer].at_us for timer in record.timers if timer in stamps)
+    return replace(record, served_us=max([record.served_us, *fired_us]))
 
 
 def lacks_setup(record: OwnerRecord) -> bool:

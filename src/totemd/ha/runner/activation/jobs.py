@@ -1,13 +1,13 @@
 """Connects the jobs of a service to their records in the shared files. `core.local.jobs` has the rules.
 
 A timer's job requires a unit of ours, its gate, whose start lasts until the runner sends it a signal. So the job waits
-outside its own sandbox and timeouts, and also while no runner is there. Its steps are ordered after the same gate.
+outside its own sandbox and timeouts, and also while no runner is there. Its steps are ordered after that gate.
 """
 
 import calendar
 import re
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from math import inf
@@ -33,7 +33,7 @@ from totemd.ha.core.model.job_runs import (
     Run,
     Stamp,
 )
-from totemd.ha.core.model.migrations import job_record
+from totemd.ha.core.model.migrations import with_stamps
 from totemd.ha.core.model.paths import DEFINITIONS, JOBS
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import JOB_FAILED, ONE_RUN
@@ -59,6 +59,8 @@ MOVE_WAIT_S: Final = 900.0
 ANALYZE_S: Final = 10.0
 ENDS_MAX: Final = 64
 _PAUSE_S: Final = 0.05
+_ALONE: Final = "ignore-dependencies"
+"""The mode of a stop that does not spread to the units that require the stopped one."""
 _KILLED: Final = (2, 3)
 """The values of ExecMainCode for a death by a signal."""
 _ELAPSE: Final = re.compile(r"^ *(?:Next elapse|\(in UTC\)): (?:never|\w+ (\S+ \S+) UTC)$", re.MULTILINE)
@@ -104,10 +106,13 @@ class _Proposal(NamedTuple):
 class SharedJobs:
     """The file of all jobs' records, and this host's changes that have yet to reach it."""
 
-    def __init__(self, host: Host, cluster_version: Callable[[], Awaitable[ClusterVersion]]) -> None:
+    def __init__(self, host: Host, nodeid: NodeId, cluster_version: Callable[[], Awaitable[ClusterVersion]]) -> None:
         self._host = host
+        self.nodeid = nodeid
         self._cluster_version = cluster_version
         self._stored = JobRecords()
+        self._records: dict[str, JobRecord] = {}
+        self._stamps: dict[str, Stamp] = {}
         self._version = 0
         self._services: set[str] = set()
         self._due = trio.Event()
@@ -124,12 +129,20 @@ class SharedJobs:
         self._services = {path.removeprefix(prefix) for path in snapshot.versions if path.startswith(prefix)}
         # A renamed service takes its jobs' records along.
         self._services |= {stamp.service for stamp in snapshot.jobs.stamps if snapshot.user_of(stamp.timer)}
-        if (version := snapshot.versions.get(JOBS, 0)) != self._version:
-            self._version = version
-            old, self._stored = self._stored, snapshot.jobs
-            changed: set[JobRecord | Stamp] = {*old.jobs, *old.stamps}
-            changed ^= {*snapshot.jobs.jobs, *snapshot.jobs.stamps}
-            self._notify(one.service for one in changed)
+        if (version := snapshot.versions.get(JOBS, 0)) == self._version:
+            return
+        self._version = version
+        for new in snapshot.jobs.jobs:
+            # The reply to a write can get lost, so the history follows the file.
+            is_news = new.failure != self._records.get(new.job, new).failure
+            if is_news and new.failure.result == INTERRUPTED and new.failure.ended_by == self.nodeid:
+                self._host.note(new.service, "interrupted", self.failure_of(new).evidence)
+        changed: set[JobRecord | Stamp] = {*self._stored.jobs, *self._stored.stamps}
+        changed ^= {*snapshot.jobs.jobs, *snapshot.jobs.stamps}
+        self._stored = snapshot.jobs
+        self._records = {one.job: one for one in snapshot.jobs.jobs}
+        self._stamps = {one.timer: one for one in snapshot.jobs.stamps}
+        self._notify(one.service for one in changed)
 
     def _notify(self, services: Iterable[str]) -> None:
         self._due.set()
@@ -137,7 +150,8 @@ class SharedJobs:
             self.listeners[service]()
 
     def record(self, service: str, job: str, timers: Sequence[str]) -> JobRecord:
-        return job_record(self._stored, service, job, timers)
+        found = self._records.get(job) or JobRecord(service, job)
+        return with_stamps(replace(found, service=service, timers=tuple(timers)), self._stamps)
 
     def propose(self, old: JobRecord, new: JobRecord) -> None:
         """Replace this host's proposal for a job. There is none if both are equal."""
@@ -157,24 +171,17 @@ class SharedJobs:
                     self.is_upgraded = (await self._cluster_version()).is_committed(Release(0, 7))
                     if self.is_upgraded:
                         self._notify(self.listeners)
-            if current := [one for one in self.proposals.values() if self._is_current(one.old)]:
+            if current := [one.new for one in self.proposals.values() if self._is_current(one.old)]:
                 await self._store(current)
 
     def _is_current(self, old: JobRecord) -> bool:
         return old.service in self._services and old == self.record(old.service, old.job, old.timers)
 
-    async def _store(self, proposals: Sequence[_Proposal]) -> None:
+    async def _store(self, records: Sequence[JobRecord]) -> None:
         ended = trio.Event()
         based_on = self._version
-
-        def done(version: int, _now: float) -> None:
-            for old, new in proposals:
-                if version and new.last.result == INTERRUPTED and new.last != old.last:
-                    self._host.note(new.service, "interrupted", self.failure_of(new).evidence)
-            ended.set()
-
-        data = encode_tersely(self._stored.including((one.new for one in proposals), self._services))
-        self._host.write(JOBS, data, based_on, done)
+        data = encode_tersely(self._stored.including(records, self._services))
+        self._host.write(JOBS, data, based_on, lambda _version, _now: ended.set())
         await ended.wait()
         with trio.move_on_after(RETRY_S):
             while self._version == based_on:
@@ -195,12 +202,10 @@ class SharedJobs:
 class Jobs:
     """The jobs of one service on this host. Their failure does not fail the service."""
 
-    def __init__(
-        self, service: str, nodeid: NodeId, systemd: Systemd, shared: SharedJobs, changed: Callable[[], object]
-    ) -> None:
+    def __init__(self, service: str, systemd: Systemd, shared: SharedJobs, changed: Callable[[], object]) -> None:
         """`changed()` is called when `conditions` or `running` has changed."""
         self._service = service
-        self._nodeid = nodeid
+        self._nodeid = shared.nodeid
         self._systemd = systemd
         self._shared = shared
         self._changed = changed
@@ -290,13 +295,12 @@ class Jobs:
     def _publish(self, definition: Definition, state: State) -> None:
         conditions = []
         running = []
-        for job, timers in self._jobs.items():
-            stored = self._shared.record(self._service, job, timers)
+        for job in self._jobs:
+            stored = self._record(job)
             is_last_owner = not definition.started and stored.failure.nodeid == self._nodeid
             if stored.failure.result and (state in (State.RUNNING, State.PAUSED) or is_last_owner):
                 conditions.append(self._shared.failure_of(stored))
-            last = stored.last
-            if last.result == RUNNING and last.nodeid == self._nodeid and last.ticket not in self._ends:
+            if self._runs_here(stored.last):
                 units = (self._scope.members[name].unit for name in (job, *self._tasks(job)))
                 running.append(RunningJob(max(unit.run_limit_s or MOVE_WAIT_S for unit in units), job))
         found = tuple(conditions), max(running, default=None)
@@ -304,22 +308,25 @@ class Jobs:
             self.conditions, self.running = found
             self._changed()
 
+    def _record(self, job: str) -> JobRecord:
+        return self._shared.record(self._service, job, self._jobs[job])
+
+    def _runs_here(self, run: Run) -> bool:
+        return run.result == RUNNING and run.nodeid == self._nodeid and run.ticket not in self._ends
+
     def _tasks(self, job: str) -> list[str]:
         """Return the steps that a run waits for. Any other may be a daemon."""
         return [name for name in self._steps[job] if self._scope.members[name].unit.is_task]
 
     async def _look(self, job: str, definition: Definition, service_state: State) -> None:
-        timers = self._jobs[job]
-        stored = self._shared.record(self._service, job, timers)
-        runs_here = stored.last.result == RUNNING and stored.last.nodeid == self._nodeid
-        state = await self._state(job, stored.last if runs_here else None)
-        if runs_here and stored.last.ticket not in self._ends and (end := end_here(stored.last, state)):
+        stored = self._record(job)
+        run = stored.last if self._runs_here(stored.last) else None
+        state = await self._state(job, run)
+        if run and (end := end_here(run, state)):
             self._note_end(end)
         action = Action.NONE
         if state.ticket and not (state.is_owner or state.is_up or state.last.result == RUNNING):
-            # Its commit may yet arrive.
-            self._note_end(Run(result=POSTPONED, ticket=state.ticket))
-            self._systemd.stop(gate_of(job))
+            await self._drop(job, state.ticket)
         new = follow(stored, state, self._ends)
         if new == stored and state.is_owner and state.has_gate:
             new = replace(stored, served_us=credible(stored.served_us, state.now_us))
@@ -344,18 +351,15 @@ class Jobs:
 
     async def _state(self, job: str, run: Run | None) -> JobState:
         """Read the guard, the gate and the job, in the order in which a start passes them. `run` is running here."""
-        gate = gate_of(job)
-        unit, gate_state = self._states[job], self._states[gate]
+        unit, gate_state = self._states[job], self._states[gate_of(job)]
         has_gate = self._scope.members[job].unit.has_gate
         tasks = self._tasks(job)
         is_owner = self._is_owner
         if not (is_owner or run or (has_gate and not gate_state.is_down)):
             return JobState(self._nodeid, time.time_ns() // 1000, is_owner=False)
-        ticket = ""
-        if has_gate and (await self._systemd.refresh([gate]))[gate] == "activating":
-            ticket = bytes(await self._systemd.get(gate, "Unit", "InvocationID")).hex()
-        if ticket == self._opened.get(job):
-            ticket = ""
+        pullers = [other for other, steps in self._steps.items() if job in steps and other not in self._steps[job]]
+        ticket = await self._ticket(job) if has_gate else ""
+        gates = await self._systemd.refresh(map(gate_of, pullers))
         found = await self._systemd.properties(job)
         last = last_run(found, unit.job_failure, self._nodeid)
         if run and tasks:
@@ -378,7 +382,46 @@ class Jobs:
             is_up=found["ActiveState"] == "active",
             lacks_dependency=unit.job_failure == "dependency",
             last=last,
+            follows_gate=not {"activating", "deactivating"}.isdisjoint(gates.values()),
+            is_pulled=bool(ticket and pullers) and job in await self._wanted_by(pullers),
         )
+
+    async def _ticket(self, job: str) -> str:
+        """Return what identifies the start that waits at a job's gate; "" if none does."""
+        gate = gate_of(job)
+        if (await self._systemd.refresh([gate]))[gate] != "activating":
+            return ""
+        ticket = bytes(await self._systemd.get(gate, "Unit", "InvocationID")).hex()
+        return "" if ticket == self._opened.get(job) else ticket
+
+    async def _wanted_by(self, jobs: Collection[str]) -> set[str]:
+        """Return the units that have yet to end in the runs of these jobs, and the steps of their starts that wait."""
+        wanted: set[str] = set()
+        # The scope can change during each request.
+        known = [(job, steps, self._record(job).last) for job, steps in self._steps.items() if job in jobs]
+        for job, steps, run in known:
+            if (ticket := await self._ticket(job)) and ticket not in self._ends:
+                wanted.update(steps)
+            for name in (job, *steps) if self._runs_here(run) else ():
+                if await self._systemd.get(name, "Unit", "InactiveEnterTimestamp") < run.started_us:
+                    wanted.add(name)
+        return wanted
+
+    async def _drop(self, job: str, ticket: str) -> None:
+        """Cancel the start that waits at a job's gate, with the steps that no other job wants."""
+        # Its commit may yet arrive.
+        self._note_end(Run(result=POSTPONED, ticket=ticket))
+        steps = {step: self._states[step] for step in self._steps.get(job, ())}
+        is_step = any(job in others for others in self._steps.values())
+        spares_pullers = is_step and not self._scope.members[job].unit.refuses_stop
+        wanted = await self._wanted_by(self._jobs.keys() - {job}) if steps else ()
+        # The steps wait for the gate too, but would go ahead without it.
+        for step, state in steps.items():
+            if state.is_down and step not in wanted:
+                self._systemd.stop(step, _ALONE)
+        if spares_pullers:
+            self._systemd.stop(job, _ALONE)
+        self._systemd.stop(gate_of(job), _ALONE if spares_pullers else "replace")
 
     async def _schedule(self, stored: JobRecord, now_us: int, definition: Definition) -> Schedule | None:
         """Return None if no timer is active."""
@@ -410,12 +453,8 @@ class Jobs:
             await self._systemd.signal(gate_of(job), GATE_SIGNAL)
             self._opened[job] = state.ticket
         elif action is Action.CANCEL:
-            # Their starts wait for the gate too, but would go ahead without it.
-            for step in self._steps.get(job, ()):
-                if self._states[step].is_down:
-                    self._systemd.stop(step)
-            self._systemd.stop(gate_of(job))
-        elif action is Action.CATCH_UP and job not in self._catch_up_at:
+            await self._drop(job, state.ticket)
+        elif job not in self._catch_up_at:
             self._catch_up_at[job] = trio.current_time() + RECHECK_S
             try:
                 await self._systemd.start(job)

@@ -87,7 +87,7 @@ class Parts:
         self.addresses = host.network.group(resources.addresses, resources.interface, self.units.wake)
         self.presence = Presence(resources, leftover, self.units, self.addresses, host.deadman)
         self.environment = Environment(name, self.presence.files)
-        self.jobs = Jobs(name, host.nodeid, self.systemd, host.jobs, partial(host.changed, name))
+        self.jobs = Jobs(name, self.systemd, host.jobs, partial(host.changed, name))
         self.mount_need = MountNeed(host.inventory.shared_mount, self.units)
 
     def log(self, text: str) -> None:
