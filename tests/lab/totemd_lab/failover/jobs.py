@@ -25,17 +25,26 @@ Type=oneshot
 StandardOutput=append:/lab/out/invoices
 ExecStart=sh -c 'began=$$(date +%%s); echo began $$began; sleep {RUN_S}; echo ended $$began'
 """
+_RELAY = f"[Unit]\nWants={NAME}.service\n[Service]\nType=oneshot\nExecStart=true\n"
 _SANDBOXES = ("", "User=nobody\n", "User=nobody\nProtectSystem=strict\nTemporaryFileSystem=/run\n")
 
 
 def draw_files(random: Random) -> dict[str, str]:
-    """Draw the units of a job that is due every PERIOD_S, by one calendar, two of them, or two timers."""
+    """Draw the units of a job that is due every PERIOD_S, by one calendar, two of them, or two timers.
+
+    One or both of two timers may start another job, which pulls this one in.
+    """
     halves = ["OnCalendar=*:*:0\n", f"OnCalendar=*:*:{PERIOD_S}\n"]
     calendars = random.choice(([f"OnCalendar=*:*:0/{PERIOD_S}\n"], ["".join(halves)], halves))
-    settings = f"Unit={NAME}.service\nAccuracySec=1ms\n"
+    settings = "AccuracySec=1ms\n"
     settings += random.choice(("", "Persistent=true\n")) + random.choice(("", "RandomizedDelaySec=500ms\n"))
-    timers = {f"{NAME}{number}.timer": f"[Timer]\n{text}{settings}" for number, text in enumerate(calendars)}
-    return {f"{NAME}.service": _JOB + random.choice(_SANDBOXES), **timers}
+    files = {f"{NAME}.service": _JOB + random.choice(_SANDBOXES)}
+    relays = random.randrange(3) if calendars is halves else 0
+    for number, text in enumerate(calendars):
+        job = f"{NAME}{number}.service" if number < relays else f"{NAME}.service"
+        files.setdefault(job, _RELAY)
+        files[f"{NAME}{number}.timer"] = f"[Timer]\nUnit={job}\n{text}{settings}"
+    return files
 
 
 def timers_in(files: Iterable[str]) -> list[str]:
