@@ -235,6 +235,21 @@ def test_a_payload_is_named_without_a_restart_and_its_stop_is_announced(site):
     assert site.judge.now("shop") == before
 
 
+def test_a_replacing_host_has_its_guards_before_its_daemon_runs(site):
+    site.gather("hake", SERVICES)
+    site.shell("ling", "systemctl stop totemd && totemd-services cleanup")
+    site.shell("ling", "rm -r /etc/systemd/system/*.d/zz-totemd-* /etc/libvirt/hooks/qemu.d /var/lib/totemd-services")
+    site.wait("it is gone", lambda: "totemd1-" in site.ctl("cluster invite --replace ling", check=False), 60)
+    ticket = site.shell("tope", "totemctl cluster invite --replace ling")
+    site.shell("ling", "totemctl cluster join --replace --no-start", ticket)
+    assert "highly available service" in site.shell("ling", "! virsh start mail 2>&1")
+    site.shell("ling", "systemctl start blog")
+    assert site.hosts_of("blog") == ["hake"]
+    site.shell("ling", "systemctl start totemd")
+    site.gather("ling", ["blog"])
+    assert not site.shell("ling", "find /etc/systemd -name 'zz-totemd-hold.*'")
+
+
 def test_the_payloads_of_removed_services_are_blocked_until_their_holds_go(site):
     site.gather("ling", ["blog"])
     site.for_each("service remove {}", SERVICES)
