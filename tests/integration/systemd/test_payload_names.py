@@ -117,7 +117,7 @@ def test_only_what_is_named_is_stopped_and_guarded(request):
 
         site.ctl(f"service add wrapped --unit wrapped.service {PLACEMENT}")
         site.wait("the warning has the setting", lambda: "--payload docker:wrapped" in site.status("wrapped"), 60)
-        assert "name it with --payload" in site.ctl("service move wrapped ling", check=False)
+        assert "--payload KIND:NAME" in site.ctl("service move wrapped ling", check=False)
         site.ctl("service set wrapped --payload docker:wrapped")
         services.append("wrapped")
         site.wait_for_guards(services)

@@ -214,7 +214,7 @@ def test_a_unit_that_is_edited_to_use_an_engine_stays_on_its_node_until_its_payl
     site.ctl("service restart edited")
     site.wait("health suggests the name", lambda: "--payload docker:edited" in site.ctl("health", check=False), 60)
     assert "not automatic" in status()
-    assert "name it with --payload" in site.ctl("service move edited ling", check=False)
+    assert "--payload KIND:NAME" in site.ctl("service move edited ling", check=False)
     site.ctl("service set edited --payload docker:edited")
     site.wait("it may move", lambda: site.is_ready("ling", ["edited"]) and "not automatic" not in status(), 60)
     site.ctl("service move edited ling")
