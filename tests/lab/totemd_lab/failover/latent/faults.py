@@ -1,6 +1,7 @@
 """The latent faults. A fault's name is `KIND@PLACE`, and `+` joins two. Places are relative to one service."""
 
 import errno
+import json
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -18,6 +19,7 @@ from totemd_lab.failover.latent.site import ANY_ADDRESS, CLIENTS, HOST_GIB, SERV
 PLACES = {"owner": (0,), "standby": (1,), "other": (2,), "standbys": (1, 2), "all": (0, 1, 2)}
 """Indexes into the owner and its two standbys."""
 
+_JOURNAL_MIB = 40
 _WRITTEN = ("/var/lib/totemd", "/var/lib/totemd-files", "/var/lib/totemd-services", "/etc/systemd/system")
 
 
@@ -53,12 +55,23 @@ def _disk(host: BootedNode) -> Hardware:
     return host.hardware
 
 
+def _use_up_journal(host: BootedNode) -> None:
+    """A replica works on a full disk until its preallocated journal is used up. Make that time pass."""
+    write = "head -c 1000000 /dev/urandom | timeout 5 totemctl files put /ballast"
+    for _ in range(_JOURNAL_MIB):
+        status, _ = host.run("sh", "-c", write)
+        if status or json.loads(host.must("totemctl", "files", "status", "--json"))["disk_error"]:
+            return
+
+
 @contextmanager
 def _full_disk(target: Target) -> Iterator[None]:
     for host in target.hosts:
         # Delayed writes have reserved more than they need.
         host.flush()
         _fill(_disk(host).outside / "ballast")
+    for host in target.hosts:
+        _use_up_journal(host)
     yield
     for host in target.hosts:
         (_disk(host).outside / "ballast").unlink(missing_ok=True)
