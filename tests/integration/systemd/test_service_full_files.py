@@ -111,7 +111,8 @@ def test_a_user_who_fills_the_files_prevents_no_failover():
             cluster.node(LOST).kill()
             wait_for(COUNT, SURVIVORS, "all run after the loss of a host")
             hog.expect_full()
-            cluster.shell(SURVIVORS[1], "totemctl service add last --unit app@last.service", timeout_s=120)
+            add = "totemctl service add last --unit app@last.service --acknowledge no-guard:1"
+            cluster.shell(SURVIVORS[1], add, timeout_s=120)
             wait_for(COUNT + 1, SURVIVORS, "the new service runs")
             hog.expect_full()
 
