@@ -651,7 +651,7 @@ def test_a_start_guards_the_guest_that_a_file_on_its_own_mount_names(host, monke
 
         group = UnitGroup(Mock(start=start, refresh=AsyncMock(), watch=lambda *_: Mock(has_job=False)))
         group.follow(scope)
-        await group.start((), AsyncMock())
+        await group.start(group.scope.start_order, AsyncMock())
 
     trio.run(start_service)
     assert starts == [("srv.mount", {}), (unit.name, {unit.name: ["libvirt:mail"]})]

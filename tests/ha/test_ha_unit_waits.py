@@ -83,7 +83,10 @@ def play(action, job_s, change_at_s, later_scope, first_scope):
             group.follow(first_scope)
             tasks.start_soon(change, group)
             with trio.fail_after(3 * SELF_TIMED_MAX_S):
-                await (stop(group, tasks) if action == "stop" else group.start((), trio.lowlevel.checkpoint))
+                if action == "stop":
+                    await stop(group, tasks)
+                else:
+                    await group.start(group.scope.start_order, trio.lowlevel.checkpoint)
             tasks.cancel_scope.cancel()
         return trio.current_time(), systemd.requests, kills
 

@@ -105,13 +105,13 @@ class UnitGroup:
 
     # Running
 
-    async def start(self, skipped: Collection[str], before_next: Callable[[], Awaitable[None]]) -> None:
-        """Start the units in order, except those in `skipped`, until one fails. Raises OSError."""
+    async def start(self, names: Iterable[str], before_next: Callable[[], Awaitable[None]]) -> None:
+        """Start these units in order, until one fails. Raises OSError."""
         await self.wait_for_systemd()
         for state in self.states.values():
             state.forget()
-        for name in self.scope.start_order:
-            if name not in self.states or name in skipped:
+        for name in names:
+            if name not in self.states:
                 continue
             await self._guard_payloads(name)
             await before_next()

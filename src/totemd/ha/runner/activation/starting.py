@@ -12,6 +12,7 @@ from totemd.ha.runner.activation.observer import Observer
 from totemd.ha.runner.activation.parts import Parts, WorkloadView
 from totemd.ha.runner.activation.stopping import Stopper
 from totemd.ha.runner.monitor import Findings
+from totemd.ha.runner.scope import Role
 from totemd.ha.runner.unit_group import RECHECK_S
 from totemd.host.clock import clock
 from totemd.host.paths import path_exists
@@ -124,24 +125,35 @@ class Starter:
         if observer.guests.transfer.has_receiver and await parts.systemd.is_shutting_down():
             await parts.units.start_despite_shutdown(self._before_unit)
         else:
-            await parts.units.start(await self._done_already(), self._before_unit)
+            await parts.units.start(await self._units_to_start(), self._before_unit)
         observer.guests.note_started()
         with SHORTAGES.tolerated():
             parts.presence.record()
             parts.presence.files.started.touch()
 
-    async def _done_already(self) -> set[str]:
-        """Return the units that need no start. The start of an active unit would run its tasks again."""
+    async def _units_to_start(self) -> list[str]:
+        """Leave out what is done already. The start of an active unit would run its tasks again."""
         units = self._parts.units
-        tasks = {name for name, member in units.scope.members.items() if member.unit.is_task}
-        if not self.takes_over:
-            return tasks.intersection(self._stopper.kept)
         await units.wait_for_systemd()
+        scope = units.scope
+        tasks = {name for name, member in scope.members.items() if member.unit.is_task}
+        if not self.takes_over:
+            done = tasks.intersection(self._stopper.kept)
+            return [name for name in scope.start_order if name not in done]
         active = {name for name, state in units.states.items() if state.is_up}
-        if path_exists(self._parts.presence.files.started):
-            return active | tasks
-        earlier = {other for name in active for other in units.scope.started_before([name])}
-        return active | (tasks & earlier)
+        done = tasks
+        if not path_exists(self._parts.presence.files.started):
+            done = tasks & {other for name in active for other in scope.started_before([name])}
+        # Nobody has seen these end, and nothing else would start them again.
+        pulled_in = scope.reach(active, lambda unit: unit.pulls) & units.states.keys()
+        dead = [name for name in sorted(pulled_in - tasks) if self._has_died(name)]
+        return [name for name in dict.fromkeys([*dead, *scope.start_order]) if name not in active | done]
+
+    def _has_died(self, name: str) -> bool:
+        units = self._parts.units
+        role = units.scope.members[name].role
+        state = units.states[name]
+        return state.is_down if role is Role.WORKER else role is not Role.ON_DEMAND and state.active == "failed"
 
     async def _before_unit(self) -> None:
         await self._observer.watch_mounts()
