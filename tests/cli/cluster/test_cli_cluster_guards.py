@@ -38,6 +38,7 @@ DB = Definition(Resources(("db.service",)), revision=3, guards_since=3)
 LISTED = encode(
     GuardList((GuardedService("web", ("www.service", "srv.mount")), GuardedService("db", ("db@.service",))))
 )
+ONLY_DB = encode(GuardList((GuardedService("db", ("db.service",)),)))
 
 
 def entry(revision, *units, **more):
@@ -75,20 +76,39 @@ def test_the_member_lists_what_the_nodes_guard(web, entries, units):
     assert list(guarded_services(snapshot_of(web, *entries), ["db", "web"])) == expected
 
 
-def test_a_replica_that_may_lag_is_listed_only_if_nothing_can_change(monkeypatch, capsysbinary):
+@pytest.fixture
+def replica(monkeypatch):
+    """The member's store. It has the service db, and refuses each barrier."""
     store = MagicMock()
     store.__enter__.return_value = store
-    store.barrier.side_effect = StoreRefused("no_quorum", "catching up")
+    store.barrier.side_effect = StoreRefused("no_quorum", "read-only")
     view = SimpleNamespace(snapshot=snapshot_of(WEB), names=["db"])
     monkeypatch.setattr(guards.blocking, "connect", MagicMock())
     monkeypatch.setattr(guards, "open_files", lambda **_: store)
     monkeypatch.setattr(guards, "Access", lambda *_: SimpleNamespace(view=lambda: view))
-    store.status.return_value = {"reason": "comparing"}
-    with pytest.raises(SystemExit, match="catching up"):
+    return store
+
+
+@pytest.mark.parametrize("reason", ["comparing", "no_quorum", "other_store"])
+def test_a_replica_that_may_lag_is_not_listed(replica, monkeypatch, reason):
+    monkeypatch.setattr(guards, "CATCH_UP_S", 0)
+    replica.status.return_value = {"reason": reason}
+    with pytest.raises(SystemExit, match="read-only"):
         guards.main()
-    store.status.return_value = {"reason": "no_majority"}
+
+
+@pytest.mark.parametrize("reason", ["no_majority", "damaged", "no_witness_vote", "stale"])
+def test_files_that_await_a_recovery_do_not_keep_a_host_out(replica, capsysbinary, reason):
+    replica.status.side_effect = [{"reason": "comparing"}, {"reason": reason}]
     guards.main()
-    assert capsysbinary.readouterr().out == encode(GuardList((GuardedService("db", ("db.service",)),)))
+    assert capsysbinary.readouterr().out == ONLY_DB
+
+
+def test_the_member_outwaits_a_lapse_of_quorum_as_when_another_host_enters_the_ring(replica, capsysbinary):
+    replica.status.return_value = {"reason": "no_quorum"}
+    replica.barrier.side_effect = [StoreRefused("no_quorum", "read-only"), 7]
+    guards.main()
+    assert (capsysbinary.readouterr().out, replica.barrier.call_count) == (ONLY_DB, 2)
 
 
 def test_the_member_sends_the_list_or_refuses_the_host(tmp_path, monkeypatch):

@@ -224,6 +224,13 @@ def test_a_join_is_unfinished_until_the_host_has_its_guards(tmp_path, monkeypatc
     unguarded_on.assert_called_with(2)
     assert not files.has_begun(ticket.cluster)
 
+    # Files that await a recovery never pass a barrier.
+    files.begin_joining(identity(2), ticket.cluster)
+    session.store.status.return_value = {"reason": "damaged"}
+    session.store.barrier.side_effect = Refused("no_quorum", "read-only")
+    unguarded_on.side_effect = [[]]
+    assert ctl.main([*words, "--timeout", "0.01"]) == 0
+
 
 def test_join_stops_waiting_once_the_cluster_has_dropped_the_node(tmp_path, monkeypatch, capsys):
     ticket = World().issue()

@@ -8,13 +8,15 @@ The list has whatever any node has reported. So the report of a host that is bei
 
 import os
 import sys
+import time
 from collections.abc import Iterator
 from typing import Final
 
 from totemd.admin.service_units import systemctl
-from totemd.client import blocking, open_files
+from totemd.client import Files, blocking, open_files
 from totemd.client.errors import TotemdClientError
 from totemd.documents import InvalidDocument, decode, encode
+from totemd.files.core.round import OVERRIDABLE
 from totemd.ha import host_files
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model.contradictions import awaits_vetting
@@ -27,6 +29,9 @@ from totemd.record import record
 
 STORE_WAIT_S: Final = 5.0
 """Long enough for a restart of totemd-files."""
+CATCH_UP_S: Final = 15.0
+"""Long enough for a lapse of quorum, as when another joining host enters the ring."""
+POLL_S: Final = 0.2
 
 
 @record
@@ -97,13 +102,25 @@ def _real_names(units: list[str]) -> dict[str, str]:
     return dict(zip(units, names, strict=True)) if len(names) == len(units) else {}
 
 
+def _catch_up(store: Files) -> None:
+    """Wait until the replica has every acknowledged write. Raises TotemdClientError."""
+    deadline = time.monotonic() + CATCH_UP_S
+    # Files that await a recovery do not change, and the repair may need the new host.
+    while store.status()["reason"] not in OVERRIDABLE:
+        try:
+            store.barrier()
+            return
+        except TotemdClientError:
+            if time.monotonic() >= deadline:
+                raise
+        time.sleep(POLL_S)
+
+
 def main() -> None:
     """Print the list. The joining host is in the nodelist by now, so any later unit waits for it (OWN-45)."""
     try:
         with blocking.connect(name="totemd") as daemon, open_files(name="totemd", wait_s=STORE_WAIT_S) as store:
-            # Without a majority of the replicas nothing changes, and the repair may need the new host.
-            if store.status()["reason"] != "no_majority":
-                store.barrier()
+            _catch_up(store)
             view = Access(daemon, store).view()
     except TotemdClientError as error:
         sys.exit(str(error))

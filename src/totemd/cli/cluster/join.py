@@ -27,6 +27,7 @@ from totemd.config.uidgid import access_warnings
 from totemd.daemon.managed.node_files import load_identity
 from totemd.documents import InvalidDocument
 from totemd.errors import BadPacket, OperatorError
+from totemd.files.core.round import OVERRIDABLE
 from totemd.host import container
 from totemd.host.addresses import machine_subnets
 from totemd.host.configuration import DEFAULT_FILE
@@ -441,8 +442,8 @@ def _wait_until_guarded(arguments: Namespace, nodeid: NodeId, deadline: float) -
 def _why_unguarded(arguments: Namespace, nodeid: NodeId) -> str:
     try:
         with local_session(arguments) as session:
-            # Without a majority of the replicas, only `cluster recover` helps, and that may need this node.
-            if session.store.status()["reason"] != "no_majority":
+            # Otherwise the files await a recovery, which may need this node.
+            if session.store.status()["reason"] not in OVERRIDABLE:
                 session.store.barrier()
             names = session.services.view().unguarded_on(nodeid)
     except TotemdClientError as error:

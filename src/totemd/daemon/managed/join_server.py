@@ -185,7 +185,7 @@ class JoinServer:
                         try:
                             message = replace(message, guards=await in_thread(read_guards, abandon_on_cancel=True))
                         except OperatorError as error:
-                            # The end of the connection takes the host out of the nodelist again.
+                            # The end of the connection takes a new host out of the nodelist again. A replacement stays.
                             message, actions = self._without_guards(error), [Close()]
                     with trio.fail_after(ANSWER_TIMEOUT_S):
                         await stream.send_all(encode(message))
