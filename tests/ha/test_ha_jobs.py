@@ -169,7 +169,7 @@ class Host:
         for name in NAMES:
             step = make_unit(f"{name}.step.service", Type="oneshot", TimeoutStartUSec=3600 * S)
             required = [host_files.gate_of(f"{name}.service"), *(["b.service"] if self.units[name].pulled else [])]
-            job = make_unit(f"{name}.service", Requires=required, Wants=[step.name])
+            job = make_unit(f"{name}.service", Requires=required, Wants=[step.name, *self.world.also_wanted])
             if self.world.step_s:
                 scope.members[step.name] = Member(step, "")
             scope.members[job.name] = Member(job, "")
@@ -288,6 +288,8 @@ class World:
     status = signal_s = step_s = 0
     step_result = "success"
     persistent = ("b",)
+    also_wanted = ()
+    """By both jobs."""
 
     def __init__(self, tasks):
         self.tasks = tasks
@@ -450,6 +452,26 @@ async def test_a_repeat_does_not_take_a_step_from_another_jobs_run(cluster, auto
         await until(39)
         assert world.ran((1, 20), (1, 30))
         assert world.steps == [(1, 20)] * 2 + [(1, 30)] * 2
+
+
+@pytest.mark.trio
+async def test_a_shared_step_is_dropped_with_the_last_repeat_while_the_first_gate_still_stops(cluster, autojump_clock):
+    async with cluster(step_s=1, also_wanted=["a.step.service"]) as (_, one, _):
+        await until(30)
+        stops = []
+        one.stop = lambda name, _mode: stops.append(name)
+        for unit in one.units.values():
+            unit.elapse_us -= PERIOD_S * S
+            unit.fire()
+        await until(31)
+        assert stops[:4] == ["totemd-gate-a.service", "a.step.service", "b.step.service", "totemd-gate-b.service"]
+
+
+@pytest.mark.trio
+async def test_jobs_that_pull_each_other_in_do_not_wait_for_each_other(cluster, autojump_clock):
+    async with cluster(also_wanted=["a.service", "b.service"]) as (world, _, _):
+        await until(30)
+        assert world.ran((1, 20))
 
 
 @pytest.mark.trio
