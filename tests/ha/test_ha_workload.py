@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from unit_models import make_unit
 from watching import scope_of
 
 from totemd.ha import deadlines, host_files
@@ -18,6 +19,7 @@ from totemd.ha.runner.activation import presence, starting
 from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
+from totemd.ha.runner.scope import Member, Role
 from totemd.ha.runner.sources import source
 from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.supervisors import tracker, watch
@@ -311,6 +313,52 @@ async def test_a_takeover_repeats_nothing_of_a_start(host, autojump_clock, activ
     assert (workload.is_intact, workload.deadline) == (True, 10)
     await start(workload, 10)
     assert (host.systemd.started, host_files.ServiceFiles("web").started.exists()) == (started, True)
+
+
+async def take_over(host, scope, active, failed=()):
+    """Return what a new runner starts in a service that had started completely."""
+    host_files.ServiceFiles("web").started.touch()
+    host.systemd.active = set(active)
+    workload = await host.manage("web.socket", scope, leave_behind(10), State.STRAY)
+    for name in failed:
+        host.systemd.states[name].update("failed", "failed", False)
+    await start(workload, 10)
+    return host.systemd.started
+
+
+@pytest.mark.parametrize(
+    ("role", "settings", "has_failed", "is_started"),
+    [
+        (Role.WORKER, {}, False, True),
+        (Role.WORKER, {}, True, True),
+        (Role.NEEDED, {}, False, False),
+        (Role.NEEDED, {}, True, True),
+        (Role.OPTIONAL, {}, True, True),
+        (Role.ON_DEMAND, {}, True, False),
+        (Role.WORKER, {"Type": "oneshot"}, True, False),
+        (Role.OPTIONAL, {"Type": "oneshot", "RemainAfterExit": True}, True, False),
+        (Role.OPTIONAL, {"TriggeredBy": ["job.timer"]}, True, False),
+    ],
+)
+async def test_a_takeover_starts_a_pulled_in_unit_that_has_died_but_no_task_or_job(
+    host, autojump_clock, role, settings, has_failed, is_started
+):
+    scope = scope_of("db.socket", "alive.service")
+    scope.members["web.socket"] = Member(make_unit("web.socket", Wants=["alive.service", "x.service"]), "", Role.WORKER)
+    scope.members["x.service"] = Member(make_unit("x.service", **settings), "", role)
+    scope.start_order += ["db.socket", "web.socket"]
+    active = "db.socket", "web.socket", "alive.service"
+    started = await take_over(host, scope, active, ["x.service"] if has_failed else [])
+    assert started == (["x.service"] if is_started else [])
+
+
+@pytest.mark.parametrize("puller", ["web.socket", "setup.service"])
+async def test_a_takeover_starts_the_units_that_have_died_in_their_order(host, autojump_clock, puller):
+    scope = scope_of("db.socket", "web.socket", "z.service", "last.socket")
+    scope.members["a.service"] = Member(make_unit("a.service", After=["z.service"]), "", Role.WORKER)
+    scope.members[puller] = Member(make_unit(puller, Type="oneshot", Wants=["a.service", "z.service"]), "", Role.WORKER)
+    scope.start_order += dict.fromkeys(["db.socket", "web.socket", puller, "last.socket"])
+    assert await take_over(host, scope, ["web.socket"]) == ["db.socket", "z.service", "a.service", "last.socket"]
 
 
 async def test_a_kill_at_a_predecessors_deadline_gets_into_the_history(host, autojump_clock):

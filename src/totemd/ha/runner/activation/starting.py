@@ -14,6 +14,7 @@ from totemd.ha.runner.activation.stopping import Stopper
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Role
 from totemd.ha.runner.unit_group import RECHECK_S
+from totemd.ha.runner.units import Unit
 from totemd.host.clock import clock
 from totemd.host.paths import path_exists
 from totemd.host.shortage.failures import SHORTAGES
@@ -144,16 +145,27 @@ class Starter:
         done = tasks
         if not path_exists(self._parts.presence.files.started):
             done = tasks & {other for name in active for other in scope.started_before([name])}
-        # Nobody has seen these end, and nothing else would start them again.
-        pulled_in = scope.reach(active, lambda unit: unit.pulls) & units.states.keys()
-        dead = [name for name in sorted(pulled_in - tasks) if self._has_died(name)]
-        return [name for name in dict.fromkeys([*dead, *scope.start_order]) if name not in active | done]
+        dead = [unit.name for unit in reversed(scope.stop_order()) if self._has_died(unit)]
+        names = []
+        for name in scope.start_order:
+            if name in active or name in done:
+                # Nobody has seen these end, and nothing else would start them again.
+                pulled_in = scope.reach([name], lambda unit: unit.pulls)
+                names += [other for other in dead if other in pulled_in]
+            else:
+                names.append(name)
+        return list(dict.fromkeys(names))
 
-    def _has_died(self, name: str) -> bool:
+    def _has_died(self, unit: Unit) -> bool:
         units = self._parts.units
-        role = units.scope.members[name].role
-        state = units.states[name]
-        return state.is_down if role is Role.WORKER else role is not Role.ON_DEMAND and state.active == "failed"
+        role = units.scope.members[unit.name].role
+        if unit.is_task or unit.is_template or role is Role.ON_DEMAND:
+            return False
+        state = units.states[unit.name]
+        if role is Role.WORKER:
+            return state.is_down
+        # A command or a job that has failed has had its run.
+        return state.active == "failed" and unit.type != "oneshot" and not unit.triggered_by
 
     async def _before_unit(self) -> None:
         await self._observer.watch_mounts()
