@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit_models import make_unit
 
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.reports import Fitness, ManagedUnit
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups
@@ -34,7 +35,9 @@ UNRELATED = mount("/srv/data2", "8:32")
 def found(monkeypatch):
     """Return a function that examines a service of two units. The second one uses only the root."""
 
-    def examine(app, mounts=(DATA,), *, pids=(), member="", reported=(), source=None, state=State.RUNNING, **of_mount):
+    def examine(
+        app, mounts=(DATA,), *, pids=(), member="", shared=(), reported=(), source=None, state=State.RUNNING, **of_mount
+    ):
         properties = {"ActiveState": "active", "ActiveEnterTimestampMonotonic": BOOTED_US + 1, **of_mount}
 
         async def get(name, _interface, key):
@@ -50,6 +53,7 @@ def found(monkeypatch):
         for name, settings in (units | ({member: {}} if member else {})).items():
             scope.members[name] = Member(make_unit(name, **settings), "")
         service = SimpleNamespace(
+            definition=Definition(Resources(tuple(units), shared=shared)),
             scope=scope,
             state=state,
             is_active=state is State.RUNNING,
@@ -128,6 +132,11 @@ def test_a_mount_of_the_boot_counts_only_if_another_node_would_make_it_for_the_s
 
 def test_a_member_s_mount_is_no_second_reason(found):
     assert found(REQUIRES, member="srv-data.mount") == {}
+
+
+def test_a_mount_that_is_left_to_all_nodes_does_not_count(found):
+    assert found(REQUIRES, shared=("srv-data.mount",)) == {}
+    assert found(REQUIRES, shared=("srv-data2.mount",)) == {"app.service": "/srv/data"}
 
 
 @given(st.lists(st.text(st.characters(codec="utf-8", exclude_characters="/\0"), min_size=1), min_size=1))

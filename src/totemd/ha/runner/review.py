@@ -128,7 +128,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
     faults = await in_thread(drivers.reviewable_faults, scope, active, abandon_on_cancel=True)
     hazards = [caveat.text for caveat in warnings.values() if caveat.kind in unsafe]
     hazards += unstoppable(scope, definition)
-    used_mounts = await UsedDisks().search(systemd, scope)
+    used_mounts = await UsedDisks().search(systemd, scope, definition.resources.shared)
     managed = (escapes.with_mount(handed_over.describe(one), used_mounts.get(one.name, "")) for one in scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.

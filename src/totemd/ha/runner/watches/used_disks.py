@@ -56,18 +56,23 @@ class UsedDisks(ServiceSource):
             self._state = service.state
             self._state_since = time.monotonic()
         elsewhere = {unit.name for report in service.reports() for unit in report.units if unit.disk}
-        found = await self.search(service.systemd, service.scope, elsewhere) if service.is_active else {}
+        shared = service.definition.resources.shared
+        found = await self.search(service.systemd, service.scope, shared, elsewhere) if service.is_active else {}
         if found != self.found:
             self.found = found
             self._changed()
         return CLEAR
 
-    async def search(self, systemd: Systemd, scope: Scope, elsewhere: Collection[str] = ()) -> dict[str, str]:
+    async def search(
+        self, systemd: Systemd, scope: Scope, shared: Collection[str], elsewhere: Collection[str] = ()
+    ) -> dict[str, str]:
         """Look now. `elsewhere` has the units that any node counts as the service's disks. Raises OSError."""
         found = {}
         for unit, path in await self.in_thread(lambda: list(_used_mounts(_programs(scope)))):
             mount = table.mount_unit(path)
-            if mount not in scope.members and (mount in elsewhere or not await _is_of_host(systemd, mount)):
+            if mount in scope.members or mount in shared:
+                continue
+            if mount in elsewhere or not await _is_of_host(systemd, mount):
                 found[unit] = path
         return found
 
