@@ -16,7 +16,7 @@ from totemd.ownership.rules import Terms
 from totemd_lab.booted import NAMES, BootedCluster
 from totemd_lab.builds import snapshot
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.alone]
 
 OWNED = 125
 COUNT = int(os.environ.get("TOTEMD_SERVICES", "300"))
