@@ -121,7 +121,13 @@ def test_the_member_sends_the_list_or_refuses_the_host(tmp_path, monkeypatch):
         return messages.decode(call.args[0][LENGTH_SIZE:]), goes_on
 
     monkeypatch.setattr(joiner_guards, "FLAG", tmp_path / "flag")
+    monkeypatch.setattr(joiner_guards, "UNITS", tmp_path / "units")
+    guard = tmp_path / "units/web.service.d" / host_files.DROP_IN
+    guard.parent.mkdir(parents=True)
     assert sent("exit 1") == (Reservation(2, b"record", b"keys", 300), True)
+    guard.touch()
+    assert sent("exit 1")[0].code == "guards", "a stopped store has no flag"
+    guard.unlink()
     joiner_guards.FLAG.touch()
     assert sent("printf list") == (Reservation(2, b"record", b"keys", 300, b"list"), True)
     refusal, goes_on = sent("echo the store is down >&2; exit 1")

@@ -10,10 +10,12 @@ from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.files.reserved import SERVICES_FLAG
-from totemd.host.paths import path_exists
+from totemd.host.paths import find_visible_paths, path_exists
 from totemd.managed.join.messages import GUARDS_MAX
 
 FLAG: Final = Path("/run/totemd-files", SERVICES_FLAG)
+UNITS: Final = Path("/etc/systemd/system")
+GUARDS: Final = "*.d/zz-totemd-service.conf"
 COMMAND: Final = (sys.executable, "-P", "-m", "totemd.cli.cluster.guards")
 TIMEOUT_S: Final = 40.0
 """Shorter than the joining host waits for an answer."""
@@ -22,7 +24,8 @@ TIMEOUT_S: Final = 40.0
 def read_guards() -> bytes:
     """Return the list, which is empty if this node knows of no service. Blocks, and raises OperatorError."""
     try:
-        if not path_exists(FLAG):
+        # The flag goes when the store stops, but the guards stay.
+        if not (path_exists(FLAG) or any(find_visible_paths(UNITS, GUARDS))):
             return b""
         done = subprocess.run(COMMAND, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=False)
     except subprocess.TimeoutExpired:
