@@ -45,6 +45,11 @@ class Service:
         return {*self.steady_parts, *self.jobs}
 
     @property
+    def scheduled(self) -> set[str]:
+        """The jobs that a timer starts."""
+        return {job for job in self.jobs if job.replace(".service", ".timer") in self.files}
+
+    @property
     def is_hasty(self) -> bool:
         """Whether its deadline is too short for a restart of the runner on a busy machine."""
         return _HASTY in self.options

@@ -172,7 +172,7 @@ class Step:
         self.cluster.shell(self.owner, "systemctl stop totemd-files")
         for _ in range(2):
             self._signal(self.judge.owner(self.service), worker, "KILL")
-            self.judge.wait_running(ask=self.standby)
+            self.judge.wait_running(ask=self.standby, storeless=self.owner)
         self.cluster.shell(self.owner, "systemctl start totemd-files")
 
     def stop_and_start(self) -> None:

@@ -188,15 +188,18 @@ class Judge:
         text = self.cluster.shell(node, "totemctl service status --json 2>/dev/null", check=False)
         return {each["name"]: each for each in json.loads(text or "{}").get("services", ())}
 
-    def wait_running(self, nodes: Sequence[str] = NAMES, ask: str = "") -> dict[str, Any]:
-        """Wait until each service runs on one of `nodes`, and `service status` names that node. Return the status."""
+    def wait_running(self, nodes: Sequence[str] = NAMES, ask: str = "", storeless: str = "") -> dict[str, Any]:
+        """Wait until each service runs on one of `nodes`, and `service status` names that node. Return the status.
+
+        The host `storeless` cannot commit a scheduled run, and so cannot begin one.
+        """
         asked_at = time.monotonic()
         status: dict[str, Any] = {}
         false_since: dict[tuple[str, str], float] = {}
 
         def complaint() -> str:
             nonlocal asked_at, status, false_since
-            owners = {service.name: self._complete_on(service, nodes) for service in self.services}
+            owners = {service.name: self._complete_on(service, nodes, storeless) for service in self.services}
             if all(owners.values()) or time.monotonic() > asked_at + _STATUS_INTERVAL_S:
                 inactive = self._inactive(owners)
                 owners |= dict.fromkeys(inactive, "")
@@ -243,10 +246,11 @@ class Judge:
         said = [status.get(name, {}).get(key) for key in ("state", "node", "reason")]
         return f"{name} needs {sorted(parts)}, has {copies(self.holders.samples()[-1], parts)}, status {said}"
 
-    def _complete_on(self, service: Service, nodes: Sequence[str]) -> str:
+    def _complete_on(self, service: Service, nodes: Sequence[str], storeless: str = "") -> str:
         """Return the host that has all parts of a service, jobs included, or ""."""
         for node in nodes:
-            if service.parts <= self.held(node):
+            due = service.parts - service.scheduled if node == storeless else service.parts
+            if due <= self.held(node):
                 return node
         self._listeners(service, nodes)
         return ""
