@@ -57,9 +57,10 @@ def _disk(host: BootedNode) -> Hardware:
 
 def _use_up_journal(host: BootedNode) -> None:
     """A replica works on a full disk until its preallocated journal is used up. Make that time pass."""
-    write = "head -c 1000000 /dev/urandom | timeout 5 totemctl files put /ballast"
+    # Health would warn of one file that is rewritten so often.
+    write = "head -c 1000000 /dev/urandom | totemctl files put /ballast-$$ && totemctl files rm /ballast-$$"
     for _ in range(_JOURNAL_MIB):
-        status, _ = host.run("sh", "-c", write)
+        status, _ = host.run("timeout", "10", "sh", "-c", write)
         if status or json.loads(host.must("totemctl", "files", "status", "--json"))["disk_error"]:
             return
 
