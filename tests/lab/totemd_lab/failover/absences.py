@@ -38,7 +38,8 @@ class Absence:
     def edit_while_off(self) -> None:
         name = self._service.name
         self._cluster.install_units({_STAND_IN: DAEMON})
-        self._release(f"{self._remove}; totemctl service add {name} --unit {_STAND_IN}")
+        # An edit that drops a unit of an absent owner is refused for that reason, before the guards matter.
+        self._release(f"{self._remove}; totemctl service add {name} --unit {_STAND_IN} --prefer {self._desk}")
         self._try_while_off(f"{self._service.add_command} --replace")
 
     def import_while_off(self) -> None:
