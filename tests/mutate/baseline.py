@@ -108,7 +108,8 @@ def plan(mutant: Mutant, prefixes: tuple[str, ...], budget_s: float) -> Plan:
     # Any test of the core may depend on a constant.
     candidates = {test for test, (_, masks) in measured.items() if masks} if at_import else reaching
 
-    likeliest = "tests/" + CORES[mutant.core].tests.split()[0]
+    core = CORES[mutant.core]
+    likeliest = "tests/" + (core.tests or core.realtime).split()[0]
     topics = Path(mutant.path).with_suffix("").parts[-2:]
     cases: Counter[str] = Counter()
     ranks = {}
