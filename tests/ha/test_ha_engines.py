@@ -14,6 +14,7 @@ import pytest
 import trio
 from unit_models import make_unit
 
+from totemd.errors import OperatorError
 from totemd.ha import host_files, programs
 from totemd.ha.core.model.conditions import Effect
 from totemd.ha.core.model.definitions import Definition, Resources
@@ -248,6 +249,13 @@ def test_a_restart_that_waits_for_podman_counts_as_a_copy_and_is_killed(host, im
     trio.run(tracked.stop, UNIT, 0)
     assert monitor.poll() == 7, "the monitor must outlive its exit command"
     assert observe(tracked) == CLEAR
+
+
+@pytest.mark.parametrize("config", [[], {"Name": "/web"}, {"Name": "/web", "State": "running"}])
+def test_state_files_of_an_unknown_format_are_an_error_that_names_the_engine(host, config):
+    host.docker("web").write_text(json.dumps(config))
+    with pytest.raises(OperatorError, match="the state of docker has an unknown format"):
+        engines.running()
 
 
 def test_a_stop_ends_with_the_process_although_the_client_hangs(host, impatient, capfd):

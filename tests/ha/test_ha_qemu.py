@@ -384,6 +384,13 @@ def test_in_doubt_the_start_fails_until_the_state_is_discarded(world, reason):
     assert list(world.shared.iterdir()) == []
 
 
+def test_a_saved_state_is_private_and_has_its_stream_where_other_releases_read_it(world):
+    memory = world.qemu.memory
+    world.save()
+    assert world.state.stat().st_mode & 0o777 == 0o600
+    assert world.state.read_bytes()[65536:] == memory
+
+
 def test_a_damaged_record_of_runs_leads_to_a_cold_boot(world, capsys):
     world.save()
     capsys.readouterr()

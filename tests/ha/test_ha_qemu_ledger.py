@@ -104,6 +104,12 @@ def test_an_edit_frees_only_the_disk_that_it_drops_and_only_from_its_own_guest(c
     assert cluster.names("new") == [("x", True)]
 
 
+def test_a_guest_with_a_taken_disk_is_refused_before_its_qemu_opens_that(cluster, monkeypatch):
+    cluster.boot("one", disk(cluster.image("x")))
+    monkeypatch.setattr(uses, "opened", lambda qemu: pytest.fail("QEMU was launched"))
+    assert "its disk" in cluster.refuses("two", disk(cluster.root / "x"))
+
+
 def test_an_acknowledgement_counts_only_for_its_guest_and_its_kind(cluster):
     options = f"{disk(cluster.image('x'))} {nic()}"
     cluster.boot("one", options)

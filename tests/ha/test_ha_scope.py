@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from unit_models import REVERSE, describer, make_unit
 
 from totemd.ha.core.model.definitions import Resources
-from totemd.ha.runner.scope import Request, note_awaited, resolve
+from totemd.ha.runner.scope import Request, Role, note_awaited, resolve
 
 OWN = [*(f"{letter}.service" for letter in "abcde"), "srv-a.mount", "srv-b.mount", "group.target"]
 HOST = ["multi-user.target", "ssh.service", "dbus.service", "systemd-networkd.service"]
@@ -106,6 +106,49 @@ def test_a_mount_that_the_host_automounts_is_reported():
     edges = [("multi-user.target", "Wants", "srv-a.automount"), ("srv-a.automount", "Triggers", "srv-a.mount")]
     (scope,) = scopes([*edges, ("a.service", "Requires", "srv-a.mount")], "a.service")
     assert [caveat.id for caveat in scope.caveats] == ["unmanaged-mount:srv-a.mount"]
+
+
+def test_a_dependency_that_the_host_starts_is_reported_only_if_it_may_do_the_work():
+    def caveats(member, dependency):
+        (scope,) = scopes([("multi-user.target", "Wants", dependency), (member, "Wants", dependency)], member)
+        return [caveat.id for caveat in scope.caveats]
+
+    assert caveats("group.target", "b.service") == ["unmanaged-service:b.service"]
+    assert caveats("group.target", "b.socket") == []
+    assert caveats("a.service", "b.service") == []
+
+
+def test_the_parts_and_the_sockets_of_a_member_are_members():
+    edges = [
+        ("b.service", "PartOf", "a.service"),
+        ("a.socket", "Triggers", "a.service"),
+        ("multi-user.target", "Wants", "a.socket"),
+    ]
+    assert scopes(edges, "a.service")[0].members.keys() == {"a.service", "b.service", "a.socket"}
+
+
+def test_a_required_mount_and_a_wanted_part_must_stay_active():
+    edges = [
+        ("a.service", "Requires", "srv-a.mount"),
+        ("a.service", "Wants", "b.service"),
+        ("b.service", "PartOf", "a.service"),
+        ("a.service", "Requires", "c.service"),
+        ("a.service", "Wants", "srv-b.mount"),
+    ]
+    (scope,) = scopes(edges, "a.service")
+    assert {name: member.role for name, member in scope.members.items()} == {
+        "a.service": Role.WORKER,
+        "srv-a.mount": Role.WORKER,
+        "b.service": Role.WORKER,
+        "c.service": Role.NEEDED,
+        "srv-b.mount": Role.OPTIONAL,
+    }
+
+
+def test_a_unit_is_bound_to_the_mounts_that_are_listed_before_it():
+    listed = ("srv-a.mount", "a.service", "srv-b.mount", "b.service")
+    scope = trio.run(resolve, [Request("web", Resources(listed))], describer([]))["web"]
+    assert scope.bindings == {"a.service": ["srv-a.mount"], "b.service": ["srv-a.mount", "srv-b.mount"]}
 
 
 @given(st.permutations(OWN), st.sets(st.tuples(st.integers(0, len(OWN) - 1), st.integers(0, len(OWN) - 1))))
