@@ -61,6 +61,11 @@ def test_a_definition_that_cannot_move_live_says_why(options, cause):
     assert cause in diskless.obstacle(defined(options), PROVIDED)
 
 
+@pytest.mark.parametrize("options", ["-vnc unix:/shared/a", "-chardev socket,id=a,path=/shared/a,server=on"])
+def test_a_socket_on_the_shared_storage_is_found_in_either_notation(options):
+    assert "its socket /shared/a is on the shared storage" in diskless.obstacle(defined(options), PROVIDED)
+
+
 def test_harmless_options_stay_as_they_are():
     options = (
         "-kernel /owner/vmlinuz -append root=/own/a -vnc 192.0.2.99:1 -nic bridge,br=br0 -nic tap -gdb tcp::1234 "
