@@ -270,6 +270,17 @@ def test_a_stop_ends_with_the_process_although_the_client_hangs(host, impatient,
     assert capfd.readouterr().err == "stopping the podman container web\n"
 
 
+@pytest.mark.parametrize(("patience_s", "granted_s"), [(60, 10), (5, 5)])
+def test_a_stray_container_gets_ten_seconds_at_most(host, impatient, monkeypatch, patience_s, granted_s):
+    web = host.podman("web")
+    tracked = host.track(WEB)
+    observe(tracked)
+    request_stop = Mock(side_effect=lambda *_: web.kill())
+    monkeypatch.setattr(engines, "request_stop", request_stop)
+    trio.run(tracked.stop, UNIT, patience_s)
+    assert request_stop.call_args.args[1] == granted_s
+
+
 def test_a_stop_and_a_kill_are_each_reported_once(host, impatient):
     host.podman("web")
     host.podman("other")

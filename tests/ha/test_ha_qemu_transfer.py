@@ -274,6 +274,8 @@ def test_a_copy_lasts_until_the_receiver_hangs_up(tmp_path, ends, monkeypatch):
 
     send(Scripted(tmp_path, "completed"), connected, hang_up_later)
     assert len(reports) >= 5
+    # QEMU has given no figures.
+    assert {(one.copied_bytes, one.remaining_bytes, one.total_bytes) for one in reports} == {(0, 0, 0)}
 
 
 def test_the_guest_continues_if_the_receiver_freezes_before_the_last_pages(tmp_path, ends, monkeypatch):
