@@ -10,6 +10,7 @@ from totemd.client._decoding import decode
 from totemd.client.records import Node, Status
 from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.finding import found, passed
+from totemd.diagnosis.health import service_checks
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import concerns, evaluate, in_order
 from totemd.diagnosis.names import names_of
@@ -66,6 +67,13 @@ def test_people_get_one_finding_for_many_services_and_json_gets_all():
     assert "19 more services have the same kind of problem as app0000: app0001 to app0019" in text
     everyone = ", ".join(node.name for node in view.nodes)
     assert sum(everyone in check.evidence for check in health_report(results).checks) == 20
+
+
+def test_the_passed_check_says_where_each_service_runs():
+    overview = view_of(3, 2).overview()
+    first, second = overview.services
+    text = f"app0000 running on {first.node}, app0001 running on {second.node}"
+    assert service_checks.running(overview) == [passed(text)]
 
 
 def test_a_blocked_service_is_not_hidden_among_starting_ones():

@@ -201,6 +201,12 @@ def test_memory_that_was_saved_for_the_giver_predates_the_start_of_the_taker(clu
     assert number < new.started_since == new.request
 
 
+@pytest.mark.parametrize(("answer", "effect"), [(Assessment(), "start"), (Assessment(running=True), "adopt")])
+def test_a_new_service_is_adopted_only_if_a_node_says_that_it_runs(cluster, answer, effect):
+    cluster._assess = lambda _: answer
+    assert cluster.apply('[service.mail]\nunit = "mail"')["mail"] == effect
+
+
 def test_what_ran_for_the_giver_is_not_adopted(cluster):
     cluster._assess = lambda _: Assessment(active=("web.service",), running=True)
     assert cluster.apply(RENAMED + DB, prune=True) == {"www": "start", "web": "stop"}

@@ -144,6 +144,7 @@ class Host:
     def __init__(self, world, nodeid):
         self.world, self.nodeid = world, nodeid
         self.units = {name: Job(self, name) for name in NAMES}
+        self.states = {}
         self.is_owner = False
         self.is_connected = True
         self.runner = trio.CancelScope()
@@ -169,6 +170,8 @@ class Host:
         for name in NAMES:
             step = make_unit(f"{name}.step.service", Type="oneshot", TimeoutStartUSec=3600 * S)
             required = [host_files.gate_of(f"{name}.service"), *(["b.service"] if self.units[name].pulled else [])]
+            if not self.world.has_gates:
+                required = []
             job = make_unit(f"{name}.service", Requires=required, Wants=[step.name, *self.world.also_wanted])
             if self.world.step_s:
                 scope.members[step.name] = Member(step, "")
@@ -226,7 +229,7 @@ class Host:
         return self.units[name.removeprefix(host_files.GATE_PREFIX).partition(".")[0]]
 
     def watch(self, name, changed):
-        state = UnitState(changed)
+        state = self.states[name] = UnitState(changed)
         state.active = "unknown" if name.startswith(host_files.GATE_PREFIX) else "inactive"
         return state
 
@@ -282,7 +285,7 @@ class Host:
 
 
 class World:
-    is_upgraded = True
+    is_upgraded = has_gates = True
     loses_replies = refuses_starts = is_chained = False
     write_s = 0.1
     status = signal_s = step_s = 0
@@ -603,6 +606,27 @@ async def test_stamps_pass_to_and_from_the_previous_release(cluster, autojump_cl
         two.take()
         await until(55)
         assert world.runs == {"a": [(1, 20)], "b": [(1, 20), (2, 45)]}
+
+
+@pytest.mark.trio
+async def test_a_standby_whose_gates_are_down_leaves_the_owners_run_alone(cluster, autojump_clock):
+    async with cluster() as (world, one, two):
+        for name in NAMES:
+            two.states[host_files.gate_of(f"{name}.service")].update("inactive", "dead", has_job=False)
+        await until(22)
+        two.wake()
+        await until(30)
+        assert world.ran((1, 20))
+        assert (world.history, one.failures) == ([], [])
+
+
+@pytest.mark.trio
+async def test_a_job_without_a_gate_fails_if_its_dependency_keeps_it_from_starting(cluster, autojump_clock):
+    async with cluster(has_gates=False) as (_, one, _two):
+        await until(5)
+        one.states["a.service"].finish_job("dependency")
+        await until(10)
+        assert one.failures == ["job-failed:a.service"]
 
 
 @pytest.mark.trio

@@ -48,6 +48,20 @@ def test_the_newer_of_two_conflicting_definitions_is_invalid():
     assert snapshot.invalid == {f"{DEFINITIONS}/a": "192.0.2.1 already belongs to service b"}
 
 
+@pytest.mark.parametrize(
+    ("payload", "conflict"),
+    [
+        ("compose:shop", "compose:shop already belongs to service b"),
+        ("compose:shop/db", "compose:shop/db overlaps compose:shop, which already belongs to service b"),
+    ],
+)
+def test_a_conflict_of_payloads_names_the_other_one_if_it_differs(payload, conflict):
+    older = Definition(Resources(("b.service",)), payloads=("compose:shop",))
+    newer = Definition(Resources(("a.service",)), payloads=(payload,))
+    snapshot = Snapshot({f"{DEFINITIONS}/a": (2, encode(newer)), f"{DEFINITIONS}/b": (1, encode(older))})
+    assert snapshot.invalid == {f"{DEFINITIONS}/a": conflict}
+
+
 def test_definitions_beyond_the_limit_are_invalid():
     numbers = range(SERVICES_MAX + 1)
     snapshot = Snapshot({f"{DEFINITIONS}/{n}": (n, encode(Definition(Resources((f"{n}.service",))))) for n in numbers})

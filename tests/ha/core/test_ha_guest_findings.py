@@ -54,6 +54,13 @@ def test_the_previous_release_gets_no_emulated_guest_if_it_has_kvm(emulating, ta
     assert site.source.target == target
 
 
+def test_the_current_release_gets_an_emulated_guest_although_it_has_kvm():
+    site = with_emulation(1)
+    assert [node.problem for node in status(site).nodes[1:]] == ["", ""]
+    site.drain(1)
+    assert site.source.target == 2
+
+
 def test_memory_is_called_unloadable_once_no_node_is_left_to_try():
     site = Site()
     failure = Observation(conditions=(Condition(UNLOADABLE_STATE, "web", "damaged"),))

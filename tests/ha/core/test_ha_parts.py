@@ -336,6 +336,19 @@ def test_a_node_is_undecided_or_lacks_a_runner_only_if_that_is_its_first_obstacl
         assert placement.gains_without(1) == banned
 
 
+def test_fencing_gains_something_if_any_other_node_could_run_the_service(cluster):
+    for owner, allowed in product(cluster.nodes, repeat=2):
+        assert place(cluster, replace(WEB, allow=(allowed,))).gains_without(owner) == (allowed != owner)
+
+
+@pytest.mark.parametrize("stray", BOTH)
+def test_a_report_on_another_revision_still_tells_whether_the_node_has_a_copy(cluster, stray):
+    services = (Fitness("web", 1, stray=stray),)
+    cluster.put(f"{NODES}/1", encode(replace(cluster.snapshot.reports[1], services=services)))
+    seen = place(cluster, WEB).eligibility.observation(1)
+    assert ("are active" in seen.evidence, seen.is_absent) == (stray, False)
+
+
 def test_a_running_guest_moves_only_to_a_qemu_that_is_known_to_be_as_new(cluster):
     cluster.put(f"{OWNERS}/web", encode(OwnerRecord(cluster.nodes[1].me, Terms())))
     for versions, request in product(product([(), (7, 2), (10, 0)], repeat=2), (0, 1)):

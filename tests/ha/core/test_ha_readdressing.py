@@ -54,6 +54,16 @@ def test_a_new_address_waits_while_a_node_cannot_rule_it_out():
     assert (cluster.run(), owner.resources) == ([], resources(1))
 
 
+def test_an_unchanged_service_is_not_said_to_wait_for_new_addresses():
+    cluster, _ = running()
+    cluster.nodes[2].probed = maybe_present("no answer")
+    cluster.run()
+    assert "new addresses" not in cluster.record.reason
+    change(cluster, 1)
+    cluster.run()
+    assert "its new addresses wait" in cluster.record.reason
+
+
 def test_a_new_address_waits_while_another_node_has_it():
     cluster, owner = running()
     cluster.nodes[2].is_slow = True

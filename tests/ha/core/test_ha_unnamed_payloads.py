@@ -8,6 +8,7 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.migrations import with_confirmed_names
 from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
 from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.placing.risks import recorded_units
 from totemd.ownership.rules import Contender, OwnerRecord, Setup, Terms, UnitPayload
 from totemd.ownership.states import State
 from totemd.record import replace
@@ -66,6 +67,14 @@ def test_a_node_that_has_not_looked_at_its_units_ends_no_evidence(payloads):
     assert cluster.record.pinned_by == UNITS
     cluster.change(started=True, allow=(2,))
     assert cluster.run(100) == []
+
+
+def test_the_evidence_concerns_only_its_own_node_and_ends_with_new_names():
+    cluster, _ = unnamed()
+    definition = cluster.snapshot.definitions["web"]
+    assert [recorded_units(definition, cluster.record, nodeid) for nodeid in (1, 2)] == [UNITS, ()]
+    named = replace(definition, payloads=NAMES, guards_since=cluster.record.examined + 1)
+    assert [recorded_units(named, cluster.record, nodeid) for nodeid in (1, 2)] == [(), ()]
 
 
 def test_an_engine_that_is_noticed_at_the_end_of_a_stop_keeps_the_service_on_its_node():
