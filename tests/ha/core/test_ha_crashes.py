@@ -308,6 +308,22 @@ def test_a_service_whose_step_raises_does_not_keep_the_runner_from_exiting(monke
     assert (cluster.run(20, 100), owner.runner.shutdown.may_exit) == ([2], True)
 
 
+@pytest.mark.parametrize(("owner", "has_copy"), [(1, False), (2, False), (2, True)])
+def test_a_node_that_cannot_describe_a_service_reports_only_a_copy_that_it_does_not_own(monkeypatch, owner, has_copy):
+    cluster, node = running(2)
+    cluster.change(target=owner, request=1)
+    cluster.run()
+    assert cluster.record.owner.nodeid == owner
+    plant_bug(monkeypatch, cluster, report, "fitness")
+    if has_copy:
+        node.is_slow = True
+        node.state = State.STRAY
+    cluster.change(prefer=(owner, 3))
+    cluster.run()
+    assert "internal-error:web" in warnings(cluster, 1)
+    assert cluster.snapshot.fitness[1]["web"].stray == has_copy
+
+
 def test_a_service_without_a_controller_keeps_its_deadline_and_the_watchdog_unfed(monkeypatch):
     cluster, owner = running(2, terms=Terms(watchdog_s=5))
     deadline, fed_at = owner.deadline, owner.fed_at
