@@ -62,7 +62,7 @@ CORES = {
         "ha/admin/file_plan.py ha/admin/applying.py ha/admin/handovers.py ha/store/put_back.py",
         "ha/test_ha_service_file.py ha/test_ha_handovers.py ha/test_ha_put_back.py",
     ),
-    "join-guards": Core("cli/cluster/guards.py", "cli/cluster/test_cli_cluster_guards.py ha/test_ha_supervisors.py"),
+    "join-guards": Core("cli/cluster/guards.py", "ha/test_ha_supervisors.py", "cli/cluster/test_cli_cluster_guards.py"),
     "holds": Core("ha/holds.py", "ha/test_ha_holds.py"),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),
     "resource-agents": Core("ha/agents/ocf.py ha/agents/verdicts.py", "ha/test_ha_agent*.py"),
