@@ -13,7 +13,7 @@ from totemd.errors import BadPacket
 from totemd.managed.identity import BadIdentity, Identity
 from totemd.managed.join.authentication import Prover
 from totemd.managed.join.issued_tickets import Tickets
-from totemd.managed.join.joiner import Joiner, Propose, Send
+from totemd.managed.join.joiner import Joiner, Propose, ReadGuards, Send
 from totemd.managed.join.messages import (
     Message,
     Proof,
@@ -42,6 +42,8 @@ from worlds.joining_world import FINGERPRINT, World, hello_of, identity, listed,
 TO_MEMBER: Final = 0
 TO_JOINER: Final = 1
 CUT: Final = 2
+NO_GUARDS: Final = 128
+"""During a chunk of this or a higher kind, the member cannot read the guards."""
 
 CLUSTER: Final = b"c" * 16
 SECRET: Final = b"s" * 32
@@ -75,6 +77,8 @@ def joining(data: bytes) -> None:
             action = actions.pop(0)
             if isinstance(action, Propose):
                 actions += world.carry(speaker, action.kind)
+            elif isinstance(action, ReadGuards):
+                actions += speaker.guards_unreadable("no store") if kind >= NO_GUARDS else speaker.guards_read(b"")
     assert proven or world.text == before
     assert world.configuration.quorum.expected_votes == 1
 

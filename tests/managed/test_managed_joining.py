@@ -15,7 +15,7 @@ from totemd.managed.editing.nodelist import add_node, mark_leaving, remove_node
 from totemd.managed.identity import Identity
 from totemd.managed.join.authentication import Prover
 from totemd.managed.join.issued_tickets import ABORTED_MAX, Tickets, TicketUse
-from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, Propose, Send
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Close, Fail, Finish, Joiner, Propose, ReadGuards, Send, Warn
 from totemd.managed.join.messages import (
     LENGTH_SIZE,
     Hello,
@@ -385,6 +385,24 @@ def _owners(world: World) -> list[tuple[str, bytes | None]]:
     return [(ticket.state(NOW), ticket.used_by) for ticket in world.tickets.all()]
 
 
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_a_host_that_gets_no_guards_leaves_the_nodelist_and_can_retry(is_refused: bool) -> None:
+    world = World()
+    ticket = world.issue()
+    sponsor = _greeted(world, ticket, 2)
+    sponsor.receive(report_of(2))
+    assert world.carry(sponsor, "join") == [ReadGuards()]
+    if is_refused:
+        warning, *rest = sponsor.guards_unreadable("the store is down")
+        assert isinstance(warning, Warn)
+        assert "the store is down" in warning.text
+        assert rest == [Send(Refused("guards", (warning.text,))), Close()]
+    assert sponsor.disconnected() == [Propose("abort-join")]
+    world.carry(sponsor, "abort-join")
+    assert [node.nodeid for node in world.configuration.nodes] == [1]
+    assert conversation(world, ticket).run() == Finish(2, JOIN_TIMEOUT_S)
+
+
 def test_concurrent_joins_with_one_ticket_admit_one_node() -> None:
     world = World()
     ticket = world.issue()
@@ -462,7 +480,8 @@ def test_keys_are_for_the_joiner_alone() -> None:
     assert isinstance(question.message, Prove)
     sponsor.receive(Prover(identity(2), FINGERPRINT).answer(question.message))
     sponsor.receive(report_of(2))
-    [answer] = world.carry(sponsor, "join")
+    assert world.carry(sponsor, "join") == [ReadGuards()]
+    [answer] = sponsor.guards_read(b"")
     assert isinstance(answer, Send)
     assert isinstance(answer.message, Reservation)
     context = b"totemd join keys" + FINGERPRINT + identity(2).uuid
@@ -604,7 +623,9 @@ def test_a_shared_ticket_admits_exactly_its_number_of_concurrent_hosts(uses: int
     assert world.tickets.all() == before
     assert (before[0].state(NOW), len(before[0].users)) == ("open", uses - 1)
     # A host that resumes its join takes no second use.
-    [resumed] = introduce(world.sponsor(), hello_of(3, ticket), identity(3))
+    sponsor = world.sponsor()
+    assert introduce(sponsor, hello_of(3, ticket), identity(3)) == [ReadGuards()]
+    [resumed] = sponsor.guards_read(b"")
     assert isinstance(resumed, Send)
     assert isinstance(resumed.message, Reservation)
     assert world.tickets.all()[0].users == before[0].users

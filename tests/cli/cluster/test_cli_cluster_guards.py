@@ -26,10 +26,10 @@ from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.model.warning_kinds import OBJECTION
 from totemd.managed.join import messages
-from totemd.managed.join.joiner import Send, Store
+from totemd.managed.join.joiner import Store
 from totemd.managed.join.messages import LENGTH_SIZE, Reservation
 from totemd.record import replace
-from worlds.joining_world import World, identity, loaded, new_text
+from worlds.joining_world import World, hello_of, identity, introduce, loaded, new_text, report_of
 
 pytestmark = pytest.mark.realtime
 
@@ -112,26 +112,39 @@ def test_the_member_outwaits_a_lapse_of_quorum_as_when_another_host_enters_the_r
 
 
 def test_the_member_sends_the_list_or_refuses_the_host(tmp_path, monkeypatch):
+    def admitting():
+        """Return a sponsor whose host has just entered the nodelist, and its next actions."""
+        world = World()
+        sponsor = world.sponsor()
+        introduce(sponsor, hello_of(2, world.issue()), identity(2))
+        sponsor.receive(report_of(2))
+        return sponsor, world.carry(sponsor, "join")
+
     def sent(script):
         monkeypatch.setattr(joiner_guards, "COMMAND", ("sh", "-c", script))
         stream = AsyncMock()
-        server = JoinServer(None, None, None, lambda level, text: None)
-        goes_on = trio.run(server._perform, None, stream, [Send(Reservation(2, b"record", b"keys", 300))])
+        server = JoinServer(None, None, None, lambda *line: logged.append(line))
+        sponsor, actions = admitting()
+        goes_on = trio.run(server._perform, sponsor, stream, actions)
         [call] = stream.send_all.call_args_list
         return messages.decode(call.args[0][LENGTH_SIZE:]), goes_on
 
+    logged = []
+    [plain] = admitting()[0].guards_read(b"")
+    record, keys = plain.message.record, plain.message.keys
     monkeypatch.setattr(joiner_guards, "FLAG", tmp_path / "flag")
     monkeypatch.setattr(joiner_guards, "UNITS", tmp_path / "units")
     guard = tmp_path / "units/web.service.d" / host_files.DROP_IN
     guard.parent.mkdir(parents=True)
-    assert sent("exit 1") == (Reservation(2, b"record", b"keys", 300), True)
+    assert sent("exit 1") == (Reservation(2, record, keys, 300), True)
     guard.touch()
     assert sent("exit 1")[0].code == "guards", "a stopped store has no flag"
     guard.unlink()
     joiner_guards.FLAG.touch()
-    assert sent("printf list") == (Reservation(2, b"record", b"keys", 300, b"list"), True)
+    assert sent("printf list") == (Reservation(2, record, keys, 300, b"list"), True)
     refusal, goes_on = sent("echo the store is down >&2; exit 1")
     assert (refusal.code, "the store is down" in refusal.reasons[0], goes_on) == ("guards", True, False)
+    assert logged[-1] == ("warning", refusal.reasons[0])
 
 
 def test_the_previous_release_sends_no_list():

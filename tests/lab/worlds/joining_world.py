@@ -24,6 +24,7 @@ from totemd.managed.join.joiner import (
     JoinerAction,
     Probe,
     Propose,
+    ReadGuards,
     Send,
     SponsorAction,
     Store,
@@ -248,6 +249,8 @@ class Conversation:
                 yield from (("joiner", more) for more in self.joiner.receive(message))
         elif isinstance(action, Propose):
             yield from (("sponsor", more) for more in self.world.carry(self.sponsor, action.kind))
+        elif isinstance(action, ReadGuards):
+            yield from (("sponsor", more) for more in self.sponsor.guards_read(b""))
         elif isinstance(action, Probe):
             proofs = proofs_for(self.address) + tuple(
                 proof for _, address in self._links for proof in proofs_for(address)

@@ -18,19 +18,9 @@ from totemd.daemon.managed.joiner_guards import read_guards
 from totemd.daemon.net.frame_reader import FrameReader
 from totemd.errors import BadPacket, OperatorError
 from totemd.host.shortage.threads import in_thread
-from totemd.managed.join.joiner import Close, Propose, Send, SponsorAction
-from totemd.managed.join.messages import (
-    FIRST_MAX,
-    FROM_JOINER_MAX,
-    Message,
-    Refused,
-    Reservation,
-    WitnessHello,
-    decode,
-    encode,
-)
+from totemd.managed.join.joiner import Close, Propose, ReadGuards, Send, SponsorAction, Warn
+from totemd.managed.join.messages import FIRST_MAX, FROM_JOINER_MAX, Message, WitnessHello, decode, encode
 from totemd.managed.join.sponsor import Sponsor
-from totemd.record import replace
 
 CONNECTIONS_MAX: Final = 16
 """Maximum concurrent connections. Beyond it, the oldest unauthenticated connection is closed."""
@@ -174,23 +164,20 @@ class JoinServer:
         """Perform `actions` for a host that is joining the cluster. Return False if its connection is to be closed.
 
         The actions come from `sponsor`, this member's state machine for the join protocol. Each sends a message,
-        proposes a corosync.conf change, or closes the connection.
+        proposes a corosync.conf change, reads the guards, logs a warning, or closes the connection.
         """
         while actions:
             action = actions.pop(0)
             if isinstance(action, Send):
                 if stream is not None:
-                    message = action.message
-                    if isinstance(message, Reservation):
-                        try:
-                            message = replace(message, guards=await in_thread(read_guards, abandon_on_cancel=True))
-                        except OperatorError as error:
-                            # The end of the connection takes a new host out of the nodelist again. A replacement stays.
-                            message, actions = self._without_guards(error), [Close()]
                     with trio.fail_after(ANSWER_TIMEOUT_S):
-                        await stream.send_all(encode(message))
+                        await stream.send_all(encode(action.message))
             elif isinstance(action, Propose):
                 actions += await self._propose(sponsor, action.kind)
+            elif isinstance(action, ReadGuards):
+                actions += await _read_guards_for(sponsor)
+            elif isinstance(action, Warn):
+                self._log("warning", action.text)
             elif isinstance(action, Close):
                 if stream is not None:
                     with trio.move_on_after(1.0), suppress(trio.BrokenResourceError):
@@ -199,13 +186,13 @@ class JoinServer:
                 return False
         return True
 
-    def _without_guards(self, error: OperatorError) -> Refused:
-        text = (
-            f"the inviting node cannot tell which units belong to the cluster's services: {error}. "
-            "Check `totemctl files status` there and join again, or get a ticket from another node"
-        )
-        self._log("warning", text)
-        return Refused("guards", (text,))
+
+async def _read_guards_for(sponsor: Sponsor) -> list[SponsorAction]:
+    try:
+        guards = await in_thread(read_guards, abandon_on_cancel=True)
+    except OperatorError as error:
+        return sponsor.guards_unreadable(str(error))
+    return sponsor.guards_read(guards)
 
 
 def _peer(stream: trio.SocketStream) -> str:

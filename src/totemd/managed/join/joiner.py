@@ -73,6 +73,21 @@ class Propose:
 
 
 @record
+class ReadGuards:
+    """Tells the caller to list the units and payloads that the joining node must guard (JOIN-35).
+
+    The caller then calls `Sponsor.guards_read` or `Sponsor.guards_unreadable`.
+    """
+
+
+@record
+class Warn:
+    """Tells the caller to log `text` as a warning."""
+
+    text: str
+
+
+@record
 class Probe:
     """Tells the caller to test the network from the joining node to the members listed in the message `order`.
 
@@ -112,7 +127,7 @@ class Fail:
     again: bool = False
 
 
-SponsorAction: TypeAlias = Send | Propose | Close
+SponsorAction: TypeAlias = Send | Propose | ReadGuards | Warn | Close
 JoinerAction: TypeAlias = Send | Probe | Store | Finish | Fail
 
 

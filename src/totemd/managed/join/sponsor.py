@@ -23,7 +23,7 @@ from totemd.managed.editing.nodelist import (
 from totemd.managed.join.authentication import IdentityVerifier
 from totemd.managed.join.conflicts import Candidate, free_nodeid, objections
 from totemd.managed.join.issued_tickets import IssuedTicket, Tickets, TicketUse
-from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Close, Propose, Send, SponsorAction
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Close, Propose, ReadGuards, Send, SponsorAction, Warn
 from totemd.managed.join.messages import (
     NEWEST,
     VERSION,
@@ -41,6 +41,7 @@ from totemd.managed.join.replacement import ReplacedHost, full_votes
 from totemd.managed.join.ticket import secret_digest, ticket_ident
 from totemd.managed.node_status import joining_votes
 from totemd.naming import node_name
+from totemd.record import replace
 
 _REVOKED: Final = "this ticket was revoked; ask for a new one (totemctl cluster invite)"
 
@@ -91,6 +92,7 @@ class _SponsorState(Enum):
     REPORT = "waiting for the result of the joining node's connectivity test"
     WITHHOLDING = "waiting for the cluster to reduce the votes of the node that is being replaced"
     RESERVING = "waiting for the cluster to commit the new nodelist"
+    GUARDS = "waiting for the list of what the joining node must guard"
     STORED = "waiting for the joining node to save the configuration and keys"
     DONE = "finished"
 
@@ -141,6 +143,8 @@ class Sponsor:
         """The instructions sent to the joining node for testing that it reaches the members on each link but link 0."""
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
+        self._reservation: Reservation | None = None
+        """The message that admits the node, without its guards; None until the node is in the nodelist."""
         self._exclusive: set[bytes] = set()
         """The credentials that this join has reserved, so that no concurrent join can use them.
 
@@ -273,7 +277,7 @@ class Sponsor:
     def committed(self) -> list[SponsorAction]:
         """Continue a node's join after the cluster has committed a nodelist change, and return the next actions.
 
-        If the change added the node, send the node the configuration and keys. If the change removed the node after an
+        If the change added the node, ask for the guards to send it. If the change removed the node after an
         abandoned join, make the join ticket usable again.
         """
         assert self._hello is not None
@@ -298,11 +302,29 @@ class Sponsor:
             return []
         return self._refuse("rejected", *reasons)
 
+    def guards_read(self, guards: bytes) -> list[SponsorAction]:
+        """Send the joining node the configuration, the keys and this list of what it must guard."""
+        assert self._state is _SponsorState.GUARDS
+        assert self._reservation is not None
+        self._state = _SponsorState.STORED
+        return [Send(replace(self._reservation, guards=guards))]
+
+    def guards_unreadable(self, cause: str) -> list[SponsorAction]:
+        """Refuse the joining node, because this member cannot tell what it must guard."""
+        assert self._state is _SponsorState.GUARDS
+        text = (
+            f"the inviting node cannot tell which units belong to the cluster's services: {cause}. "
+            "Check `totemctl files status` there and join again, or get a ticket from another node"
+        )
+        # Unlike `_refuse`, this keeps the state, so that `disconnected` takes a new host out of the nodelist again.
+        return [Warn(text), Send(Refused("guards", (text,))), Close()]
+
     def disconnected(self) -> list[SponsorAction]:
         """Clean up after the connection to the joining node is lost."""
         # If the node is already in the nodelist but has not confirmed storing the configuration, propose to remove it.
         # A replacement is never undone.
-        gave_up = self._state is _SponsorState.STORED and (node := self._pending()) is not None and not node.replaced_in
+        is_reserved = self._state in (_SponsorState.GUARDS, _SponsorState.STORED)
+        gave_up = is_reserved and (node := self._pending()) is not None and not node.replaced_in
         self._state = _SponsorState.DONE
         if gave_up:
             return [Propose("abort-join")]
@@ -506,8 +528,9 @@ class Sponsor:
         keys = examiner.box_keys(self._cluster.key_ring())
         self._nodeid = node.nodeid
         self._record_use(f"was added as node {node.nodeid}", node.nodeid)
-        self._state = _SponsorState.STORED
-        return [Send(Reservation(node.nodeid, self._cluster.record(), keys, JOIN_TIMEOUT_S))]
+        self._reservation = Reservation(node.nodeid, self._cluster.record(), keys, JOIN_TIMEOUT_S)
+        self._state = _SponsorState.GUARDS
+        return [ReadGuards()]
 
     def _refuse(self, code: str, *reasons: str) -> list[SponsorAction]:
         if code != "busy":
