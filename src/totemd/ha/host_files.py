@@ -24,6 +24,9 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.mounts.table import mount_point
+from totemd.host.guard_files import DROP_IN as DROP_IN
+from totemd.host.guard_files import GUARDS
+from totemd.host.guard_files import UNITS as UNITS
 from totemd.host.paths import find_paths, find_visible_paths, path_exists
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
@@ -43,9 +46,6 @@ ENDING: Final = RUN / "ending"
 """Exists while the whole cluster shuts down, so that a stopped service may stay down for long."""
 RESTART_SOCKET: Final = RUN / "restart.sock"
 """A connection announces a restart of the daemon. The runner closes it when its services can outlast that."""
-UNITS: Final = Path("/etc/systemd/system")
-DROP_IN: Final = "zz-totemd-service.conf"
-"""The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
 SHUTDOWN_UNIT: Final = "totemd-services-shutdown.service"
 GATE_PREFIX: Final = "totemd-gate-"
 GATE_SIGNAL: Final = signal.SIGUSR1
@@ -217,7 +217,7 @@ def drop_ins(*, only_visible: bool = False) -> list[Path]:
     A directory that this user may not read is an error, unless `only_visible` is set.
     """
     find = find_visible_paths if only_visible else find_paths
-    return list(find(UNITS, f"*.d/{DROP_IN}"))
+    return list(find(UNITS, GUARDS))
 
 
 def read_guards(*, only_visible: bool = False) -> dict[str, str]:

@@ -10,12 +10,11 @@ from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.files.reserved import SERVICES_FLAG
+from totemd.host.guard_files import GUARDS, UNITS
 from totemd.host.paths import find_visible_paths, path_exists
 from totemd.managed.join.messages import GUARDS_MAX
 
 FLAG: Final = Path("/run/totemd-files", SERVICES_FLAG)
-UNITS: Final = Path("/etc/systemd/system")
-GUARDS: Final = "*.d/zz-totemd-service.conf"
 COMMAND: Final = (sys.executable, "-P", "-m", "totemd.cli.cluster.guards")
 TIMEOUT_S: Final = 40.0
 """Shorter than the joining host waits for an answer."""
