@@ -77,6 +77,10 @@ def read_claims() -> Mapping[str, frozenset[PayloadName]]:
 
 @lru_cache(1)
 def _claims_at(_stamp: object) -> Mapping[str, frozenset[PayloadName]]:
+    return _read_claim_files()
+
+
+def _read_claim_files() -> Mapping[str, frozenset[PayloadName]]:
     claims = {}
     with suppress(FileNotFoundError):
         for file in host_files.CLAIMS.iterdir():
@@ -116,7 +120,7 @@ def _hold_dropped_names(claims: Mapping[str, Collection[PayloadName]]) -> None:
             service = service_of(unit)
             stand_in = f"totemd-former-payloads-{service}.service"
             if host_files.holds_of(stand_in):
-                dropped |= _claims_at(object()).get(stand_in, set())
+                dropped |= _read_claim_files().get(stand_in, set())
             _write_claims(stand_in, dropped)
             holds.hold(service, stand_in)
 
@@ -136,7 +140,7 @@ def _install_script() -> None:
         host_files.CLAIMS.chmod(_PRIVATE)
     if text_of(_script_path()) != script():
         # The script serves all services, so it must first be able to read what an earlier release has claimed.
-        for unit, names in _claims_at(object()).items():
+        for unit, names in _read_claim_files().items():
             _write_claims(unit, names)
         host_files.update(_script_path(), script(), durably=True)
 
