@@ -66,11 +66,6 @@ def with_evidence(unit: ManagedUnit, evidence: str) -> ManagedUnit:
     return replace(unit, escapes=True, outside_work=unit.outside_work or evidence) if evidence else unit
 
 
-def with_mount(unit: ManagedUnit, path: str) -> ManagedUnit:
-    """Mark a unit as having the disk at this mount point, if there is one."""
-    return replace(unit, disk=True, used_mount=path) if path else unit
-
-
 async def examine(units: Iterable[Unit]) -> None:
     """Complete new units with what their files show. Their scripts may be on a file system that hangs."""
     if new := [unit for unit in units if unit.handover is None]:

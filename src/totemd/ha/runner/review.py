@@ -24,7 +24,7 @@ from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.supervisors.watch import Preview
 from totemd.ha.runner.units import Unit
 from totemd.ha.runner.watches import drivers
-from totemd.ha.runner.watches.used_disks import UsedDisks
+from totemd.ha.runner.watches.used_disks import UsedDisks, with_mount
 from totemd.host.shortage.threads import in_thread
 
 PROBE_S: Final = 20.0
@@ -129,7 +129,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition, beside
     hazards = [caveat.text for caveat in warnings.values() if caveat.kind in unsafe]
     hazards += unstoppable(scope, definition)
     used_mounts = await UsedDisks().search(systemd, scope, definition.resources.shared)
-    managed = (escapes.with_mount(handed_over.describe(one), used_mounts.get(one.name, "")) for one in scope.managed)
+    managed = (with_mount(handed_over.describe(one), used_mounts.get(one.name, "")) for one in scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
     with suppress(OperatorError):

@@ -31,6 +31,7 @@ from totemd.ha.runner.monitor import CheckFollower
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.unit_group import RECHECK_S
 from totemd.ha.runner.watches import drivers
+from totemd.ha.runner.watches.used_disks import with_mount
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.ownership.migration import Transfer
@@ -396,7 +397,7 @@ class SystemdWorkload:
             before = started.get(unit.name, unit)
             needs_stop_command = unit.needs_stop_command or before.needs_stop_command
             current = replace(unit, disk=unit.disk or before.disk, needs_stop_command=needs_stop_command)
-            current = escapes.with_mount(current, before.used_mount or used_mounts.get(unit.name, ""))
+            current = with_mount(current, before.used_mount or used_mounts.get(unit.name, ""))
             described.append(escapes.with_evidence(current, evidence.get(unit.name, "")))
         is_news = tuple(described) != presence.units
         presence.units = tuple(described)

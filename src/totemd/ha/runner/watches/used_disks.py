@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final
 
 from totemd.ha.core.model.observation import CLEAR, Observation
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.mounts import table
 from totemd.ha.mounts.stack import namespaces
 from totemd.ha.runner import cgroups
@@ -21,11 +22,17 @@ from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_unshared
 from totemd.ha.runner.watches.block_devices import DESCRIPTORS_MAX, PROCESSES_MAX
 from totemd.host.shortage.failures import unless_shortage
+from totemd.record import replace
 
 PAUSE_MIN_S: Final = 1.0
 PAUSE_MAX_S: Final = 15.0
 
 _PATH: Final = re.compile(r"""(?<![\w.:/-])/[^\s"';&|<>()]+""")
+
+
+def with_mount(unit: ManagedUnit, path: str) -> ManagedUnit:
+    """Mark a unit as having the disk at this mount point, if there is one."""
+    return replace(unit, disk=True, used_mount=path) if path else unit
 
 
 def _programs(scope: Scope) -> list[Unit]:
