@@ -12,7 +12,8 @@ from totemd.ha.core.local.check_times import Standbys
 from totemd.ha.core.local.mount_wait import Absence
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
-from totemd.ha.core.placing.risks import reasons_of
+from totemd.ha.core.placing.risks import Machine, reasons_of, why_unfenced
+from totemd.ha.core.ports import Purpose
 from totemd.ha.mounts import seal, table
 from totemd.ha.runner import escapes
 from totemd.ha.runner.activation import presence, starting
@@ -418,6 +419,49 @@ async def test_a_new_runner_knows_why_the_copy_needs_fencing_until_it_has_stoppe
         state.update("inactive", "dead", False)
     await trio.sleep(2)
     assert (second.state, any(map(reasons_of, second.units))) == (State.STOPPED, False)
+
+
+async def test_the_advice_about_a_local_disk_ends_its_warning(host, autojump_clock, monkeypatch):
+    def warning():
+        return why_unfenced("web", workload.definition, workload.units, Machine())
+
+    async def restart():
+        workload.stop(Purpose.RESTART)
+        with trio.fail_after(60):
+            while workload.state is not State.STOPPED:
+                await trio.sleep(0.01)
+        await start(workload, 1000)
+        assert workload.state is State.RUNNING
+
+    async def get(name, _interface, key):
+        # The disk was mounted after the boot.
+        since_us = 1 if name == "basic.target" else 2
+        return {"ActiveState": "active", "ActiveEnterTimestampMonotonic": since_us}.get(key, 0)
+
+    systemd = host.systemd
+    systemd.get = get
+    systemd.describe = answer(make_unit("srv-data.mount"))
+    systemd.is_shutting_down = answer(False)
+    systemd.stop = lambda name, *_: systemd.states[name].update("inactive", "dead", False)
+    disk = table.Mount(1, 0, "8:16", "/", "/srv/data", "rw", "ext4", "/dev/sdb", "rw")
+    monkeypatch.setattr(table, "read", lambda: [disk])
+    scope = scope_of()
+    unit = make_unit("web.service", ExecStart=[("/bin/web", ["web", "/srv/data/www"])])
+    scope.members[unit.name] = Member(unit, "", Role.WORKER)
+    scope.start_order.append(unit.name)
+    workload = await host.manage(unit.name, scope)
+    await start(workload, 1000)
+    await restart()
+    assert "if /srv/data is a local disk that no other host can reach, put it into /etc/fstab" in warning()
+    assert "run `systemctl daemon-reload` there, and then `totemctl service restart web`" in warning()
+
+    # At the reload, systemd makes this of an entry without noauto.
+    systemd.describe = answer(make_unit("srv-data.mount", RequiredBy=["local-fs.target"]))
+    await trio.sleep(60)
+    assert "unfenced:web.service/disk" in warning(), "the finding holds until the service stops"
+    await restart()
+    await trio.sleep(60)
+    assert warning() == ""
 
 
 @pytest.mark.parametrize("is_running", [False, True])

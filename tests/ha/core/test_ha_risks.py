@@ -76,6 +76,17 @@ def test_plain_units_are_taken_over_by_time(machine):
     assert required_proof(defined(fencing="power"), units, machine) is Proof.POWER_OFF
 
 
+def test_fstab_is_advised_only_for_an_open_reason_that_it_can_end():
+    def advises(unit, machine):
+        return "/etc/fstab" in why_unfenced("web", defined(), [unit], machine)
+
+    user = ManagedUnit("b.service", disk=True, used_mount="/srv", may_return=True)
+    assert advises(user, Machine())
+    assert not advises(user, Machine(has_fence_device=True))
+    assert not advises(ManagedUnit("b.service", disk=True), Machine())
+    assert not advises(DISK, Machine())
+
+
 def test_a_template_counts_before_the_node_has_examined_it():
     assert required_proof(defined("a.service", "ha-drbd@r0.service"), (), Machine()) is Proof.ADMINISTRATOR
 

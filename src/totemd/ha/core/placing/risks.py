@@ -182,6 +182,13 @@ def warning_about(unit: ManagedUnit, service: str, definition: Definition, machi
     warning = warning_id(unit.name, *reasons)
     command = shlex.join(["totemctl", "service", "acknowledge", service, warning])
     remedy = f"for an automatic takeover, {cure}; or accept that two nodes may have it at once with `{command}`"
+    if unit.used_mount and Reason.DISK in reasons:
+        # The condition comes first, because a shared disk that two hosts mount at boot is corrupted.
+        remedy = (
+            f"if {unit.used_mount} is a local disk that no other host can reach, put it into /etc/fstab without noauto "
+            "on each node that has such a disk, run `systemctl daemon-reload` there, and then "
+            f"`totemctl service restart {service}`; otherwise, {remedy}"
+        )
     return Condition(UNFENCED, warning.partition(":")[2], evidence, remedy=remedy)
 
 
