@@ -59,6 +59,10 @@ class Units:
         self.started = []
         self.active = set()
         """The units that an earlier runner has left."""
+        self.shown = {}
+
+    async def properties(self, name):
+        return {"ConditionTimestamp": 5, "ConditionResult": True} | self.shown.get(name, {})
 
     def watch(self, name, changed):
         self.states[name] = UnitState(changed)
@@ -316,9 +320,10 @@ async def test_a_takeover_repeats_nothing_of_a_start(host, autojump_clock, activ
     assert (host.systemd.started, host_files.ServiceFiles("web").started.exists()) == (started, True)
 
 
-async def take_over(host, scope, active, failed=()):
-    """Return what a new runner starts in a service that had started completely."""
-    host_files.ServiceFiles("web").started.touch()
+async def take_over(host, scope, active, failed=(), *, was_complete=True):
+    """Return what a new runner starts."""
+    if was_complete:
+        host_files.ServiceFiles("web").started.touch()
     host.systemd.active = set(active)
     workload = await host.manage("web.socket", scope, leave_behind(10), State.STRAY)
     for name in failed:
@@ -332,6 +337,8 @@ async def take_over(host, scope, active, failed=()):
     [
         (Role.WORKER, {}, False, True),
         (Role.WORKER, {}, True, True),
+        (Role.WORKER, {"TriggeredBy": ["web.socket"]}, False, False),
+        (Role.WORKER, {"TriggeredBy": ["web.socket"]}, True, True),
         (Role.NEEDED, {}, False, False),
         (Role.NEEDED, {}, True, True),
         (Role.OPTIONAL, {}, True, True),
@@ -351,6 +358,37 @@ async def test_a_takeover_starts_a_pulled_in_unit_that_has_died_but_no_task_or_j
     active = "db.socket", "web.socket", "alive.service"
     started = await take_over(host, scope, active, ["x.service"] if has_failed else [])
     assert started == (["x.service"] if is_started else [])
+
+
+@pytest.mark.parametrize("was_complete", [False, True])
+@pytest.mark.parametrize("is_enabled", [False, True])
+@pytest.mark.parametrize(
+    ("shown", "is_skipped"),
+    [
+        ({"ConditionResult": False}, True),
+        ({"Result": "exec-condition"}, True),
+        ({"ConditionResult": False, "ConditionTimestamp": 0}, False),
+    ],
+)
+async def test_a_takeover_leaves_out_a_worker_that_its_own_condition_has_skipped(
+    host, autojump_clock, shown, is_skipped, is_enabled, was_complete
+):
+    scope = scope_of("web.socket")
+    scope.members["web.socket"] = Member(make_unit("web.socket", Wants=[] if is_enabled else ["x.service"]), "")
+    scope.members["x.service"] = Member(make_unit("x.service"), "", Role.WORKER)
+    scope.start_order += ["web.socket", "x.service"] if is_enabled else ["web.socket"]
+    host.systemd.shown["x.service"] = shown
+    # Until its turn has come, it is the guard that has skipped an enabled unit, at the boot.
+    is_done = is_skipped and (was_complete or not is_enabled)
+    started = await take_over(host, scope, ["web.socket"], was_complete=was_complete)
+    assert started == ([] if is_done else ["x.service"])
+
+
+async def test_a_takeover_tries_a_listed_unit_again_that_was_skipped(host, autojump_clock):
+    scope = scope_of("web.socket", "x.service")
+    scope.listed = scope.start_order = ["web.socket", "x.service"]
+    host.systemd.shown["x.service"] = {"ConditionResult": False}
+    assert await take_over(host, scope, ["web.socket"]) == ["x.service"]
 
 
 @pytest.mark.parametrize("puller", ["web.socket", "setup.service"])

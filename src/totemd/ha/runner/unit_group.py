@@ -106,8 +106,7 @@ class UnitGroup:
     # Running
 
     async def start(self, names: Iterable[str], before_next: Callable[[], Awaitable[None]]) -> None:
-        """Start these units in order, until one fails. Raises OSError."""
-        await self.wait_for_systemd()
+        """Start these units in order, until one fails. Call `wait_for_systemd` first. Raises OSError."""
         for state in self.states.values():
             state.forget()
         for name in names:
@@ -127,7 +126,6 @@ class UnitGroup:
 
     async def start_despite_shutdown(self, before_next: Callable[[], Awaitable[None]]) -> None:
         """Like `start`, on a host that is shutting down. systemd then starts a unit only without its dependencies."""
-        await self.wait_for_systemd()
         for state in self.states.values():
             state.forget()
         needed = self.scope.reach(self.scope.start_order, lambda unit: unit.pulls) & self.states.keys()
@@ -185,6 +183,18 @@ class UnitGroup:
         running = {name for name, state in self.states.items() if state.sub == "running" and name.endswith(".service")}
         expected = (workers & running) - self.escaped.keys()
         return sorted(expected - set(cgroups.populated(expected)))
+
+    async def skipped(self) -> set[str]:
+        """Return the unlisted members whose last start a condition has skipped, as far as systemd tells."""
+        inactive = [name for name, state in self.states.items() if state.active == "inactive" and not state.has_job]
+        skipped = set()
+        with suppress(OSError):
+            for name in inactive:
+                found = await self._systemd.properties(name)
+                is_unmet = found["ConditionTimestamp"] and not found["ConditionResult"]
+                if is_unmet or found.get("Result") == "exec-condition":
+                    skipped.add(name)
+        return skipped.difference(self.scope.listed)
 
     async def describe_failure(self, name: str) -> str:
         """Return how a unit has failed."""

@@ -122,6 +122,7 @@ class Starter:
         self.owes_addresses = self._service.definition.address_last and not parts.addresses.remains()
         if not self.owes_addresses:
             self.add_addresses()
+        await parts.units.wait_for_systemd()
         # A guest's memory would end with this host, and only a guest that has resumed can be saved.
         if observer.guests.transfer.has_receiver and await parts.systemd.is_shutting_down():
             await parts.units.start_despite_shutdown(self._before_unit)
@@ -133,19 +134,19 @@ class Starter:
             parts.presence.files.started.touch()
 
     async def _units_to_start(self) -> list[str]:
-        """Leave out what is done already. The start of an active unit would run its tasks again."""
+        """Leave out what is done already. Even the start of an active or skipped unit would run its tasks again."""
         units = self._parts.units
-        await units.wait_for_systemd()
+        skipped = await units.skipped() if self.takes_over else set()
         scope = units.scope
         tasks = {name for name, member in scope.members.items() if member.unit.is_task}
         if not self.takes_over:
             done = tasks.intersection(self._stopper.kept)
             return [name for name in scope.start_order if name not in done]
         active = {name for name, state in units.states.items() if state.is_up}
-        done = tasks
+        done = tasks | skipped
         if not path_exists(self._parts.presence.files.started):
-            done = tasks & {other for name in active for other in scope.started_before([name])}
-        dead = [unit.name for unit in reversed(scope.stop_order()) if self._has_died(unit)]
+            done &= {other for name in active for other in scope.started_before([name])}
+        dead = [unit.name for unit in reversed(scope.stop_order()) if unit.name not in skipped and self._has_died(unit)]
         names = []
         for name in scope.start_order:
             if name in active or name in done:
@@ -163,7 +164,9 @@ class Starter:
             return False
         state = units.states[unit.name]
         if role is Role.WORKER:
-            return state.is_down
+            # One that a socket starts may exit when it is idle.
+            has_socket = any(name.endswith(".socket") for name in unit.triggered_by)
+            return state.active == "failed" if has_socket else state.is_down
         # A command or a job that has failed has had its run.
         return state.active == "failed" and unit.type != "oneshot" and not unit.triggered_by
 
