@@ -591,6 +591,61 @@ async def test_only_a_persistent_timer_catches_up_after_a_stop_or_beside_the_pre
         assert world.runs == {"a": [], "b": [(2, 30)]}
 
 
+@asynccontextmanager
+async def removed(world, has_other_writes):
+    """Remove the service, and add it again on exit."""
+    await world.hosts[0].release()
+    definition = world.files.pop(f"{DEFINITIONS}/web")
+    world.files[f"{DEFINITIONS}/db"] = 1, encode(Definition(Resources(("db.timer",))))
+    for host in world.hosts:
+        host.read()
+    if has_other_writes:
+        shared = world.hosts[0].shared
+        other = shared.record("db", "db.service", ["db.timer"])
+        shared.propose(other, replace(other, served_us=now_us()))
+    yield
+    world.files[f"{DEFINITIONS}/web"] = definition
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("has_other_writes", [False, True])
+@pytest.mark.parametrize(("added_at", "runs"), [(30, []), (45, [(2, 45)])])
+async def test_an_old_stamp_repeats_no_run_of_a_removed_service(
+    cluster, autojump_clock, has_other_writes, added_at, runs
+):
+    async with cluster(persistent=NAMES) as (world, _, two):
+        await until(26)
+        async with removed(world, has_other_writes):
+            await until(added_at)
+        two.take()
+        for unit in two.units.values():
+            unit.fire()
+        await until(added_at + 9)
+        assert world.ran((1, 20), *runs)
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("has_other_writes", [False, True])
+@pytest.mark.parametrize("removed_at", [22, 26], ids=["running", "failed"])
+@pytest.mark.parametrize("added_at", [35, 45])
+async def test_a_service_that_is_added_again_has_no_failure_and_catches_up_only_from_then_on(
+    cluster, autojump_clock, has_other_writes, removed_at, added_at
+):
+    async with cluster(status=3) as (world, one, two):
+        await until(removed_at)
+        async with removed(world, has_other_writes):
+            await until(added_at)
+        two.take()
+        await trio.sleep(2)
+        assert world.ran((1, 20))
+        assert two.failures == []
+        await two.release()
+        await until(65)
+        one.take()
+        await until(70)
+        assert world.ran((1, 20), (1, 65))
+
+
 @pytest.mark.trio
 async def test_stamps_pass_to_and_from_the_previous_release(cluster, autojump_clock):
     async with cluster(is_upgraded=False, persistent=NAMES) as (world, one, two):

@@ -7,7 +7,7 @@ from totemd.documents import encode
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.local.jobs import Action, JobState, Schedule, credible, decide, end_here, follow
 from totemd.ha.core.model.definitions import Policy
-from totemd.ha.core.model.job_runs import JobRecord, JobRecords, Run, Stamp
+from totemd.ha.core.model.job_runs import RETIRED_MAX, JobRecord, JobRecords, Run, Stamp
 from totemd.ha.core.model.migrations import with_stamps
 from totemd.ha.core.model.paths import POLICY
 from totemd.ha.core.ports import Purpose, RunningJob
@@ -166,12 +166,26 @@ def test_a_time_that_is_over_an_hour_ahead_is_ignored():
     assert [credible(NOW + 3600 * S + more, NOW) for more in (0, 1)] == [NOW + 3600 * S, 0]
 
 
-def test_a_write_keeps_the_other_records_except_those_of_removed_services():
+def test_a_write_keeps_the_other_records_but_of_removed_services_only_what_was_served():
     other = JobRecord("db", "b.service", ("b.timer", "c.timer"), served_us=7)
     stored = JobRecords().including([IDLE, other], ["web", "db"]).including([BUSY], ["web", "db"])
     assert stored.jobs == (BUSY, other)
     assert stored.stamps == (Stamp("web", "a.timer", 100), Stamp("db", "b.timer", 7), Stamp("db", "c.timer", 7))
-    assert stored.including([], ["web"]) == JobRecords((BUSY,), stored.stamps[:1])
+    retired = JobRecord("web", "a.service", ("a.timer",), served_us=100, is_retired=True)
+    assert stored.including([], ["db"]) == JobRecords((other, retired), stored.stamps)
+
+
+def test_only_the_latest_jobs_of_removed_services_are_kept():
+    records = [JobRecord("old", f"{at}.service", (f"{at}.timer",), served_us=at) for at in range(RETIRED_MAX + 2)]
+    stored = JobRecords().including([*records, replace(IDLE, served_us=0)], ["web"])
+    expected = [0, *range(2, RETIRED_MAX + 2)]
+    assert sorted(one.served_us for one in stored.jobs) == sorted(one.at_us for one in stored.stamps) == expected
+
+
+@pytest.mark.parametrize("is_due", [False, True])
+def test_a_retired_record_ends_with_the_first_run_that_serves_a_moment(is_due):
+    new, _ = decide(replace(IDLE, is_retired=True), WAITING, Schedule(is_due=is_due))
+    assert (new.last.result, new.is_retired) == ("running", not is_due)
 
 
 @pytest.mark.parametrize(("fired_us", "served_us"), [(49, 50), (51, 51)])

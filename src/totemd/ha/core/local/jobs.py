@@ -145,12 +145,12 @@ def decide(stored: JobRecord, state: JobState, schedule: Schedule) -> tuple[JobR
     if state.ticket:
         return _admit(stored, state, schedule)
     if not schedule.is_due:
-        return replace(stored, since=schedule.since), Action.NONE
+        return replace(stored, since=schedule.since, is_retired=False), Action.NONE
     if schedule.will_fire or schedule.is_held or state.is_queued or state.is_up:
         return stored, Action.NONE
-    if stored.served_us and (schedule.is_persistent or 0 < stored.since == schedule.since):
+    if stored.served_us and not stored.is_retired and (schedule.is_persistent or 0 < stored.since == schedule.since):
         return stored, Action.CATCH_UP
-    return replace(stored, served_us=state.now_us, since=schedule.since), Action.NONE
+    return replace(stored, served_us=state.now_us, since=schedule.since, is_retired=False), Action.NONE
 
 
 def _admit(stored: JobRecord, state: JobState, schedule: Schedule) -> tuple[JobRecord, Action]:
@@ -162,5 +162,6 @@ def _admit(stored: JobRecord, state: JobState, schedule: Schedule) -> tuple[JobR
         return stored, Action.CANCEL
     result = RUNNING if state.is_queued else "dependency"
     run = Run(state.now_us, result, nodeid=state.nodeid, ticket=state.ticket, served_before_us=stored.served_us)
-    served_us = state.now_us if schedule.is_due else stored.served_us
-    return replace(stored.with_run(run), served_us=served_us, since=schedule.since), Action.NONE
+    if schedule.is_due:
+        stored = replace(stored, served_us=state.now_us, is_retired=False)
+    return replace(stored.with_run(run), since=schedule.since), Action.NONE

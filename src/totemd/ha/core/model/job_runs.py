@@ -4,6 +4,7 @@ Times are microseconds since 1970, by the clock of the node that wrote them, and
 """
 
 from collections.abc import Collection, Iterable
+from heapq import nlargest
 from typing import Final
 
 from totemd.ids import NodeId
@@ -17,6 +18,8 @@ POSTPONED: Final = "postponed"
 """The service stopped between the commit and the start, so the run is still owed."""
 INTERRUPTED: Final = "interrupted"
 """The run was killed, or its node has lost the service without recording an end."""
+RETIRED_MAX: Final = 64
+"""For how many jobs of removed services the file keeps what was served. Each write carries them."""
 
 
 @record
@@ -51,6 +54,8 @@ class JobRecord:
     last: Run = Run()
     failure: Run = Run()
     """The latest run that has failed, until a later one succeeds."""
+    is_retired: bool = False
+    """Whether `served_us` is from a removed service. It prevents a repeat, but no missed run is owed."""
 
     def with_run(self, run: Run) -> "JobRecord":
         """Return the record with a new run, or with news about the last one."""
@@ -78,14 +83,17 @@ class JobRecords:
     stamps: tuple[Stamp, ...] = ()
 
     def including(self, new: Iterable[JobRecord], services: Collection[str]) -> "JobRecords":
-        """Return the file with these records, and without those of removed services."""
+        """Return the file with these records. Of removed services, only what their latest jobs served stays."""
         jobs = {one.job: one for one in self.jobs}
         stamps = {one.timer: one for one in self.stamps}
         for one in new:
             jobs[one.job] = one
             # Release 0.6 reads this; it goes with the next release.
             stamps |= {timer: Stamp(one.service, timer, one.served_us) for timer in one.timers}
-        return JobRecords(
-            tuple(one for one in jobs.values() if one.service in services),
-            tuple(one for one in stamps.values() if one.service in services),
-        )
+        kept = [one for one in jobs.values() if one.service in services]
+        removed = [one for one in jobs.values() if one.service not in services]
+        for one in nlargest(RETIRED_MAX, removed, key=lambda one: one.served_us):
+            kept.append(JobRecord(one.service, one.job, one.timers, one.served_us, is_retired=True))
+        timers = {timer for one in kept for timer in one.timers}
+        kept_stamps = (one for one in stamps.values() if one.service in services or one.timer in timers)
+        return JobRecords(tuple(kept), tuple(kept_stamps))

@@ -115,6 +115,8 @@ class SharedJobs:
         self._stamps: dict[str, Stamp] = {}
         self._version = 0
         self._services: set[str] = set()
+        self._must_retire = False
+        """Whether a service that is added again would find the runs of a removed one."""
         self._due = trio.Event()
         self.proposals: dict[str, _Proposal] = {}
         """By job. One is written only while the file has the record on which it is based."""
@@ -129,6 +131,9 @@ class SharedJobs:
         self._services = {path.removeprefix(prefix) for path in snapshot.versions if path.startswith(prefix)}
         # A renamed service takes its jobs' records along.
         self._services |= {stamp.service for stamp in snapshot.jobs.stamps if snapshot.user_of(stamp.timer)}
+        self._must_retire = any(not (one.is_retired or one.service in self._services) for one in snapshot.jobs.jobs)
+        if self._must_retire:
+            self._due.set()
         if (version := snapshot.versions.get(JOBS, 0)) == self._version:
             return
         self._version = version
@@ -171,7 +176,8 @@ class SharedJobs:
                     self.is_upgraded = (await self._cluster_version()).is_committed(Release(0, 7))
                     if self.is_upgraded:
                         self._notify(self.listeners)
-            if current := [one.new for one in self.proposals.values() if self._is_current(one.old)]:
+            current = [one.new for one in self.proposals.values() if self._is_current(one.old)]
+            if current or self._must_retire:
                 await self._store(current)
 
     def _is_current(self, old: JobRecord) -> bool:

@@ -125,8 +125,7 @@ def _play_episode(judge: PredictionJudge, drawn: Round, index: int, fault_name: 
         jobs.apply(judge.safety, event, drawn.services[0])
         judge.await_normal()
     elif event in absences.EVENTS:
-        # These events remove a service, and with it the record of its job.
-        _play_absence(judge, random.choice(drawn.services[1:]), random.choice(NAMES), event)
+        _play_absence(judge, random.choice(drawn.services), random.choice(NAMES), event)
     else:
         changes.Redefinition(judge, random).play(event)
 
@@ -139,8 +138,10 @@ def _play_absence(judge: PredictionJudge, service: Service, absent: str, event: 
         judge.site.switch_on(host)
 
     print(f"[{time.monotonic():.1f}] {event}: {service.name}, without {absent}", flush=True)
+    # An enabled timer would run its job on a host that boots while no service has it.
+    enabled = set(service.listed).difference(jobs.timers_in(service.listed))
     for host in judge.site.nodes:
-        host.must("systemctl", "add-wants", "multi-user.target", *service.listed)
+        host.must("systemctl", "add-wants", "multi-user.target", *enabled)
         host.flush()
     absences.EVENTS[event](absences.Absence(judge.safety, service, absent, power_cut))
     judge.safety.settle()
