@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
-from unit_models import make_unit
+from unit_models import describer, make_unit
 
 from totemd.ha import holds, host_files
 from totemd.ha.core.model.definitions import Definition, Resources
@@ -376,3 +376,93 @@ async def test_an_exception_in_a_scan_is_told_to_the_services_and_ends_nothing(h
     host.inventory.systemd.describe = describe
     await rescan(host)
     assert host.subscriber.rescoped.called
+
+
+class Family:
+    """The service "web", whose unit has the templates part@.service and part@.timer as its parts."""
+
+    def __init__(self, host):
+        self.inventory = host.inventory
+        self.inventory._complain = Mock()
+        self.inventory.systemd.describe = self.describe
+        self.subscriber = host.subscriber
+        self.edges = [("part@.service", "PartOf", UNIT), ("part@.timer", "PartOf", UNIT)]
+        self.enabled = set()
+        self.accepting = set()
+
+    async def describe(self, name, _guards):
+        parts = {unit for one, _, other in self.edges for unit in (one, other) if unit.startswith("part@")}
+        unit = await describer([*self.edges, *((part, "PartOf", UNIT) for part in parts)])(name)
+        unit.parts = tuple(part for part in unit.parts if "@." not in part)
+        unit.conditions = (GUARD[3],)
+        unit.enabled = name in self.enabled
+        if name in self.accepting:
+            unit.triggers = ("part@.service",)
+        return unit
+
+    async def settle(self):
+        """Return the text of each instance's own guard."""
+        self.inventory.set_unreadable(())
+        self.inventory.forget(list(self.inventory._units))
+        with trio.fail_after(30):
+            while not self.inventory.is_settled:
+                await trio.sleep(0.005)
+        return {unit: text for unit, text in host_files.read_guards().items() if "@" in unit and "@." not in unit}
+
+    def held(self):
+        return {path.parent.stem for path in host_files.UNITS.glob(f"*.d/{host_files.HOLD_PREFIX}*")}
+
+
+@pytest.fixture
+async def family(host, monkeypatch):
+    family = Family(host)
+    # The host would start each of them, so any that is taken to leave gets a hold.
+    monkeypatch.setattr(holds, "_read_starters", lambda units: {unit: {"default.target"} for unit in units})
+    host.inventory.subscribe("web", host.subscriber)
+    return family
+
+
+async def test_an_instance_of_a_guarded_template_waits_for_the_gate_as_a_job_and_as_a_step(family):
+    """OWN-50. The timer was started by hand."""
+    family.edges += [("part@a.timer", "Triggers", "part@a.service"), ("part@a.service", "Wants", "part@step.service")]
+    guards = await family.settle()
+    gate = host_files.gate_of("part@a.service")
+    assert guards.keys() == {"part@a.service", "part@step.service"}
+    assert f"Requires={gate}\n" in guards["part@a.service"]
+    assert f"After={gate}\n" in guards["part@step.service"]
+    assert (host_files.UNITS / gate).exists()
+
+
+async def test_an_instance_that_the_host_starts_is_held_when_it_leaves(family):
+    """OWN-45."""
+    family.edges += [("part@a.timer", "Triggers", "part@a.service"), ("multi-user.target", "Wants", "part@b.service")]
+    family.enabled.add("part@a.timer")
+    await family.settle()
+    family.inventory.unsubscribe("web")
+    assert await family.settle() == {}
+    assert family.held() == {UNIT, "part@a.timer", "part@a.service", "part@b.service"}
+
+
+@pytest.mark.parametrize("has_guards", [False, True])
+async def test_instances_that_come_and_go_get_neither_a_guard_nor_a_hold(family, has_guards):
+    """A joining host gets a guard for each unit that another node has reported."""
+    passing = ["part@0-connection.service", "part@0-helper.service", "part@by-hand.service"]
+    family.accepting.add("part.socket")
+    family.edges += [("part.socket", "PartOf", UNIT), ("part.socket", "Triggers", passing[0])]
+    family.edges += [(passing[0], "Wants", passing[1]), (passing[2], "PartOf", UNIT)]
+    for unit in passing if has_guards else ():
+        host_files.install_guard(unit, host_files.guard_text("web", unit, watched=False))
+    assert await family.settle() == {}
+    assert family.subscriber.rescoped.call_args.args[0].members.keys() > set(passing)
+    assert "part@.service" in host_files.read_guards()
+    assert family.held() == set()
+
+
+async def test_a_joining_host_does_not_hold_the_instances_that_it_was_told_to_guard(family):
+    family.edges.append(("part@a.timer", "Triggers", "part@a.service"))
+    family.enabled.add("part@a.timer")
+    told = {"part@a.timer", "part@a.service"}
+    for unit in told:
+        host_files.install_guard(unit, host_files.guard_text("web", unit, watched=False))
+    assert (await family.settle()).keys() == told
+    assert family.held() == set()

@@ -570,6 +570,24 @@ def test_the_payloads_of_a_removed_service_stay_blocked_until_its_holds_go_or_a_
     assert refused_guests() == []
 
 
+def test_an_instance_with_its_own_guard_takes_its_claims_over_from_the_template_and_is_held(host):
+    template, unit = unit_of("docker start web", "web@.service"), unit_of("docker start web", "web@a.service")
+    host.container("web")
+    scope = Scope()
+    scope.members[unit.name] = Member(unit, "")
+    scope.also_guarded[template.name] = template
+    supervised = watch.Supervised(lambda _: False, lambda: None)
+    supervised.name([PayloadName.parse("docker:web")])
+    for holder in (template.name, unit.name):
+        host_files.install_guard(holder, host_files.guard_text("app", holder, watched=False))
+        unit.enabled = holder == unit.name
+        supervised.follow(scope)
+        trio.run(supervised.guard)
+        assert os.listdir(host_files.CLAIMS) == [holder]
+    holds.release([template.name, unit.name])
+    assert host.skipped_by_docker() == {"web"}
+
+
 def test_a_name_that_a_service_drops_stays_blocked_until_its_holds_go_or_a_service_names_it(host):
     def refused():
         hook = host_files.LIBVIRT_HOOK

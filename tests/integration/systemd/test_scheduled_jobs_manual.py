@@ -41,6 +41,15 @@ SHARED = {
     "timed.service": STEP,
 }
 
+PART = "[Unit]\nPartOf=app.service\n"
+INSTANCES = {
+    "app.service": "[Unit]\nWants=talk.socket\n[Service]\nExecStart=sleep infinity\n",
+    "backup@.service": f"{PART}Wants=dump@%i.service\n{STEP}",
+    "dump@.service": PART + STEP,
+    "talk.socket": "[Socket]\nListenStream=127.0.0.1:7007\nAccept=yes\n",
+    "talk@.service": f"{PART}[Service]\nExecStart=sleep infinity\n",
+}
+
 
 class Site(BootedCluster):
     def ctl(self, command):
@@ -239,6 +248,46 @@ def test_a_program_that_two_jobs_share_or_that_has_a_timer_runs_only_when_one_of
     assert all(site.node("tope").property(name, "LastTriggerUSec") for name in timers)
     assert (site.runs("steps"), results()) == (runs, ["success"] * 3)
     site.ctl("service remove shared")
+
+
+def test_instances_of_a_template_that_is_part_of_the_service_run_once_and_stay_blocked_after_it(site):
+    def results():
+        return [one["result"] for one in site.service("app")["timers"]]
+
+    def drop_ins(name, pattern):
+        return site.shell(name, f"find /etc/systemd/system -path '*/{pattern}.conf'").split()
+
+    moment = time.strftime("%F %T UTC", time.gmtime(time.time() - 60))
+    timer = f"{PART}[Timer]\nAccuracySec=1ms\nPersistent=true\nOnCalendar={moment}\nOnCalendar=2099-01-01\n"
+    for host in site.nodes:
+        (host.out / "steps").unlink(missing_ok=True)
+        for name, text in (INSTANCES | {"backup@.timer": f"{timer}[Install]\nWantedBy=timers.target\n"}).items():
+            host.write(f"/etc/systemd/system/{name}", text)
+        host.must("systemctl", "enable", "backup@a.timer")
+        host.must("sh", "-c", "rm -f /run/finish-steps; mkdir -p /var/lib/systemd/timers")
+        host.must("touch", "-d", "yesterday", "/var/lib/systemd/timers/stamp-backup@a.timer")
+    site.ctl("service add app --unit app.service --prefer hake,ling")
+    once = [("hake", "backup@a"), ("hake", "dump@a")]
+    site.wait("both begin", lambda: sorted(site.runs("steps")) == once and results() == ["running"])
+
+    site.shell("hake", "bash -c ': >/dev/tcp/127.0.0.1/7007'")
+    site.wait("the connection is a member", lambda: "talk@0-" in json.dumps(site.service("app")))
+    assert drop_ins("hake", "talk@0-*") == []
+
+    site.shell("hake", "systemd-run --on-active=5 --timer-property=AccuracySec=1ms touch /run/finish-steps")
+    assert "waits up to 15 min for backup@a.service" in site.ctl("service move app ling 2>&1")
+    site.wait("ling's timer fires", lambda: site.node("ling").property("backup@a.timer", "LastTriggerUSec"))
+    site.wait("ling drops the repeat", lambda: "No jobs" in site.shell("ling", "systemctl list-jobs"))
+    assert (sorted(site.runs("steps")), results()) == (once, ["success"])
+
+    site.ctl("service remove app")
+    for name in NAMES:
+        site.wait("the guards are gone", lambda name=name: not drop_ins(name, "*@*/zz-totemd-service"))
+        # The boot starts this target too.
+        site.shell(name, "systemctl daemon-reload; systemctl restart timers.target")
+        assert site.node(name).property("backup@a.timer", "ActiveState") == "inactive"
+    site.shell("tope", "rm /etc/systemd/system/*.d/zz-totemd-hold.app.conf; systemctl restart timers.target")
+    assert site.node("tope").property("backup@a.timer", "ActiveState") == "active"
 
 
 def test_a_stop_interrupts_the_job(site):

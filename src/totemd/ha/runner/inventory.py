@@ -562,8 +562,10 @@ class Inventory:
         shared = {unit for one in self._subscribers.values() for unit in one.resources.shared}
         unwanted = installed.keys() - wanted.keys()
         if released := sorted(unit for unit in unwanted if host_files.guarded_service(installed[unit]) not in kept):
+            # An instance that stays a member under its template's guard needs no hold either.
+            exempt = shared | {unit for scope in scopes.values() for unit in scope.members.keys() & released}
             try:
-                for notice in await in_thread(holds.release, released, shared, essential=True):
+                for notice in await in_thread(holds.release, released, exempt, essential=True):
                     self._complain(notice)
                 changed.update(released)
                 self._must_reload = True
@@ -689,8 +691,9 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
     # A unit that the service needs runs at each of its starts anyway.
     gated = [job for job, timers in scope.jobs().items() if timers and scope.members[job].role < Role.NEEDED]
     steps = {host_files.gate_of(job): scope.steps(job) for job in gated}
+    passing = scope.passing_instances()
     for unit, member in scope.members.items():
-        if member.role >= Role.NEEDED or template_of(unit) not in scope.also_guarded:
+        if unit not in passing:
             after = previous.get(unit, "")
             if after and unit in scope.members[after].unit.after:
                 after = ""

@@ -139,6 +139,21 @@ class Scope:
         own = self.reach([job], _pulled) - self.reach(others, _pulled) - {job}
         return sorted(name for name in own if name.endswith((".service", ".target")))
 
+    def passing_instances(self) -> set[str]:
+        """Return the members that have only their template's guard, because no unit file leads to their start.
+
+        A connection or a command has started them. Their names are unbounded, and each new guard costs a reload.
+        """
+        guarded = {*self.members, *self.also_guarded}
+        lasting = [job for job, timers in self.jobs().items() if timers]
+        for name, member in self.members.items():
+            unit = member.unit
+            has_template = not unit.is_template and template_of(name) in guarded
+            is_started_by_host = unit.enabled or any(other not in self.members for other in unit.pulled_by)
+            if not has_template or member.role or is_started_by_host:
+                lasting.append(name)
+        return self.members.keys() - self.reach(lasting, _brought)
+
     def reach(self, names: Iterable[str], edges: Callable[[Unit], Iterable[str]]) -> set[str]:
         """Return these members, and all to which the edges lead from them."""
         found: set[str] = set()

@@ -22,7 +22,7 @@ from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload
 from totemd.ha.core.model.warning_kinds import NO_GUARD
 from totemd.ha.core.placing.risks import recorded_units
-from totemd.ha.runner.scope import Role, Scope
+from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.supervisors import engines, guards, uses
 from totemd.ha.runner.supervisors.listing import try_guards
@@ -188,12 +188,12 @@ class Supervised(ServiceSource):
         scope = self._scope
         names = self._setting or self._confirmed
         for_named = {unit.name for unit in units_for_named(scope)} if names else set()
+        passing = scope.passing_instances()
         members = {}
         for unit in scope.stop_order():
             member = self._members.get(unit.name) or _Member(unit)
             member.unit = unit
-            shares_guard = scope.members[unit.name].role < Role.NEEDED and template_of(unit.name) in scope.also_guarded
-            member.holder = template_of(unit.name) if shares_guard else unit.name
+            member.holder = template_of(unit.name) if unit.name in passing else unit.name
             if unit.payload is not Payload.FOREIGN:
                 member.reading = uses.read(unit)
             named = names if unit.name in for_named else frozenset()
@@ -377,6 +377,10 @@ def _install(members: Iterable[_Member]) -> None:
     wanted: dict[str, set[PayloadName]] = {}
     for member in members:
         claims = wanted.setdefault(member.holder, set())
+        # The template has held the claims of an instance until that got its own guard.
+        template = template_of(member.holder)
+        if template in installed and guards.service_of(template) == guards.service_of(member.holder):
+            wanted.setdefault(template, set())
         if member.unit.payload is Payload.FOREIGN:
             with suppress(OSError, OperatorError):
                 member.reading = uses.read(member.unit)
