@@ -28,7 +28,7 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.sources.scheduler import Scheduler
-from totemd.ha.runner.supervisors import engines, guards, migrations, podman_store, uses, watch
+from totemd.ha.runner.supervisors import engines, guards, migrations, podman_store, state_files, uses, watch
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ownership.rules import Contender, OwnerRecord, Terms, UnitPayload
@@ -457,6 +457,33 @@ def test_a_container_that_only_the_guard_finds_fails_its_trial(host):
     host.program("podman", PODMAN)
     supervised = host.manage(unit_of("make up"), "podman:web")
     assert "the guard finds 1 of its containers, and the runner 0" in examine(supervised)[UNIT]
+
+
+@pytest.mark.parametrize("policy", ["restart-policy=always", "should-start-on-boot=true"])
+def test_a_filter_of_the_boot_that_an_upgraded_podman_rejects_fails_the_trial(host, monkeypatch, policy):
+    monkeypatch.setattr(state_files, "SETTLE_S", 0)
+    filters = "--filter restart-policy=always --filter should-start-on-boot=true"
+    host.program("systemctl", f"echo ExecStart=podman start --all {filters}")
+    host.program("podman", "case $* in *name=*) ;; ps*--quiet*) echo b2 ;; esac")
+    supervised = host.manage(unit_of("make up"), "podman:web")
+    assert not examine(supervised)
+    assert not [call for call in host.calls("podman") if call.startswith("start")]
+    host.program("podman", f"case $* in *{policy}*) echo invalid filter >&2; exit 125 ;; esac")
+    assert host.start_unit("podman-restart.service")
+    assert "fails: invalid filter" in examine(supervised).get(UNIT, "")
+
+
+def test_a_podman_without_a_unit_for_the_boot_passes_the_trial(host):
+    host.program("systemctl", '[ "$1" != cat ]')
+    assert not examine(host.manage(unit_of("make up"), "podman:web"))
+
+
+def test_a_hook_that_libvirt_cannot_run_fails_the_trial(host):
+    supervised = host.manage(unit_of("make up"), "libvirt:mail")
+    host_files.LIBVIRT_HOOK.chmod(0o644)
+    assert "guard for libvirt that fails" in examine(supervised).get(UNIT, "")
+    host_files.LIBVIRT_HOOK.chmod(0o755)
+    assert not examine(supervised)
 
 
 @pytest.mark.parametrize("root", ["var/lib/docker", "data", "data/1000.1000"])

@@ -57,8 +57,13 @@ def _wait(process: subprocess.Popen[bytes], timeout_s: float, stop: Event | None
     return process.wait(max(0, deadline - time.monotonic()))
 
 
+def path_of(program: str) -> str:
+    """Return where a program is installed, or ""."""
+    return shutil.which(program, path=_ENVIRONMENT["PATH"]) or ""
+
+
 def is_installed(program: str) -> bool:
-    return shutil.which(program, path=_ENVIRONMENT["PATH"]) is not None
+    return bool(path_of(program))
 
 
 def run(

@@ -159,7 +159,7 @@ start_podman() {
         for container in $candidates; do
             case $refused in
             *"$container"*) echo "totemd: not restarting $container, because this node does not own its service" ;;
-            *) podman start "$container" || status=$? ;;
+            *) [ -n "$tried" ] || podman start "$container" || status=$? ;;
             esac
         done
     done
@@ -191,13 +191,18 @@ prune_resumed() {
     done
 }
 
-# Prints what the supervisor $1 would not start, and changes nothing.
+# Runs what a boot runs for the supervisor $1, but changes nothing. Prints the containers that the claims cover.
 try() {
-    policy=
     case $1 in
     docker) refused_by_docker ;;
-    podman) for_each_container select_podman podman ;;
-    libvirt) forbidden ;;
+    podman)
+        # Without that unit, a boot starts no container.
+        ! systemctl cat podman-restart.service >/dev/null 2>&1 || start_podman >/dev/null
+        policy=
+        for_each_container select_podman podman
+        ;;
+    # No guest has this name, so the hook must admit it.
+    libvirt) /etc/libvirt/hooks/qemu.d/totemd / prepare begin - </dev/null ;;
     esac
 }
 

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 import trio
 
 from totemd.errors import OperatorError
+from totemd.ha import programs
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.migrations import confirmed_names, suspected_names
@@ -26,6 +27,7 @@ from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.supervisors import engines, guards, uses
 from totemd.ha.runner.supervisors.listing import try_guards
+from totemd.ha.runner.supervisors.state_files import stamp
 from totemd.ha.runner.supervisors.tracker import READ_S, Tracker
 from totemd.ha.runner.supervisors.uses import Reading, Use
 from totemd.ha.runner.units import Unit, template_of
@@ -227,8 +229,8 @@ class Supervised(ServiceSource):
         """Return the units that might turn out to use an engine."""
         if self._setting:
             return []
-        programs = (one for one in self._members.values() if one.unit.kind == "service" and not one.unit.payload)
-        return [one.unit.name for one in programs if not (one.claims or self._use_of(one))]
+        services = (one for one in self._members.values() if one.unit.kind == "service" and not one.unit.payload)
+        return [one.unit.name for one in services if not (one.claims or self._use_of(one))]
 
     def first_result(self) -> Observation:
         return PENDING if self._setting else CLEAR
@@ -286,13 +288,14 @@ class Supervised(ServiceSource):
             raise OSError(self._failure)
 
     async def _try_guards(self) -> None:
-        """Try the guards whenever the claims, or the containers that they cover, have changed."""
+        """Try the guards whenever the claims, the containers that they cover, or podman have changed."""
         listing = self.tracker.listing
         claims = {member.holder: member.claims for member in self._claimants.values() if member.claims}
-        subject = claims, {guest.id for guest in listing.guests}
         if not claims:
             self._fault = ""
-        elif subject != self._tried and not (listing.silent or self._failure):
+            return
+        subject = claims, {guest.id for guest in listing.guests}, stamp(programs.path_of("podman"))
+        if subject != self._tried and not (listing.silent or self._failure):
             # A slow engine, or a container that comes or goes meanwhile, proves nothing.
             with suppress(OperatorError):
                 self._fault = await self._in_thread(try_guards, claims)
