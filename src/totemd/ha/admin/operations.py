@@ -53,7 +53,7 @@ from totemd.ha.core.model.warning_kinds import (
 )
 from totemd.ha.core.placing.balance import is_movable, rebalance
 from totemd.ha.core.placing.layout import Destination
-from totemd.ha.core.placing.risks import reasons_of, warning_id
+from totemd.ha.core.placing.risks import Reason, reasons_of, warning_id
 from totemd.ha.forecast.results import Event, Fate, Forecast
 from totemd.ha.status import (
     Overview,
@@ -326,6 +326,9 @@ class Admin:
             foreseen.update(warning_id(unit) for unit in units if payload_of(unit) or unit.endswith(".mount"))
             needing_fencing = (unit for node in nodes for unit in node.units if reasons_of(unit))
             foreseen.update(warning_id(unit.name, *reasons_of(unit)) for unit in needing_fencing)
+            # A payload without autostart is no reason to accept a lack of fencing too.
+            returning = (unit for node in nodes for unit in node.units if unit.may_return)
+            foreseen.update(warning_id(unit.name, Reason.ENGINE) for unit in returning)
             if unknown := sorted(set(ids) - current - foreseen - before):
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
             after = before.union(ids)

@@ -13,12 +13,14 @@ from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.core.model.templates import Payload, payload_of
 from totemd.ha.core.placing.eligibility import TOO_OLD
 from totemd.ha.core.placing.risks import (
+    IF_UNNAMEABLE,
     Proof,
     Reason,
     accepts,
     required_proof,
     unaccepted_units,
     warning_about,
+    warning_id,
 )
 from totemd.ha.forecast.prediction import obstacle_without
 from totemd.ha.settings import BLANK
@@ -173,7 +175,8 @@ def _unnamed(view: View, new: Definition, nodes: Sequence[NodePreview]) -> Itera
         for unit in node.units if node.allowed else ():
             if (unit.may_return or unit.name in seen) and not accepts(new, unit.name, Reason.ENGINE):
                 use = printable(unit.engine_use) or "uses docker, podman or libvirt"
-                texts.append((node.name, f"{unit.name} needs --payload KIND:NAME, because it {use}"))
+                otherwise = f"{IF_UNNAMEABLE} and add --acknowledge {warning_id(unit.name, Reason.ENGINE)}"
+                texts.append((node.name, f"{unit.name} needs --payload KIND:NAME, because it {use}; {otherwise}"))
     yield from (f"on {line}" for line in by_text(texts))
 
 

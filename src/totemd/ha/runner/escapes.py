@@ -46,6 +46,8 @@ _HANDS_OVER: Final = re.compile(
     rf"""|(systemctl){_WORDS}start +(?:--\S+ +)*\w"""
     rf"""|(systemd-nspawn) (?!{_LATER}--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
 )
+_OTHER_ENGINES: Final = ("nerdctl", "ctr", "lxc", "lxc-start", "incus", "machinectl", "qm", "pct", "xl")
+"""The programs in `_HANDS_OVER` whose containers and guests can have an autostart, but no guard."""
 _NO_DISK: Final = (
     r" (?:--r?bind|-[BR]|--move|--make-\w+|(?:-o|--options)[ =]*(?:\S*,)?(?:r?bind|remount)"
     rf"|(?:-t|--types)[ =]*(?:{'|'.join(UNSHARED_TYPES)}))\b"
@@ -72,7 +74,7 @@ async def examine(units: Iterable[Unit]) -> None:
         for unit in new:
             unit.handover = predict(unit, _start_commands(unit))
             unit.shares_storage |= any(map(takes_disk, map(" ".join, (*unit.starts, *unit.helpers))))
-            unit.engine_lines = _with_client(map(" ".join, (*unit.starts, *unit.helpers)))
+            _note_engines(unit, [" ".join(words) for words in (*unit.starts, *unit.helpers)])
         with trio.move_on_after(READ_TIMEOUT_S):
             readings = ((*_read(unit), _shares_storage(unit)) for unit in new)
             results = await in_thread(lambda: list(readings), limiter=_READERS, abandon_on_cancel=True)
@@ -83,13 +85,15 @@ async def examine(units: Iterable[Unit]) -> None:
 
 
 def _read(unit: Unit) -> tuple[str, bool]:
-    unit.engine_lines = _with_client(start_lines(unit))
+    _note_engines(unit, list(start_lines(unit)))
     unit.mounted_paths = tuple(path for line in start_lines(unit) for path in _mounted_paths(line))
     return predict(unit, _lines(_start_commands(unit))), os.path.exists(host_files.CLAIMS / unit.name)
 
 
-def _with_client(lines: Iterable[str]) -> tuple[str, ...]:
-    return tuple(line for line in lines if re.search("docker|podman|virsh", line))
+def _note_engines(unit: Unit, lines: Collection[str]) -> None:
+    unit.engine_lines = tuple(line for line in lines if re.search("docker|podman|virsh", line))
+    starts = (call for line in lines for call in _HANDS_OVER.finditer(line) if not call[0].endswith(" exec"))
+    unit.other_engine = next((name for call in starts for name in call.groups() if name in _OTHER_ENGINES), "")
 
 
 def takes_disk(line: str) -> bool:

@@ -165,6 +165,8 @@ class Unit:
         """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
         self.engine_lines: tuple[str, ...] = ()
         """The lines of its start commands and their scripts that mention an engine; set with `handover`."""
+        self.other_engine = ""
+        """The program, such as lxc, with which they start what cannot be named; set with `handover`."""
         self.has_claims = False
         """Whether containers or guests were recorded as the unit's when it was examined."""
 
@@ -199,7 +201,7 @@ class Unit:
     @property
     def hands_to_engine(self) -> bool:
         """Whether docker, podman or libvirt runs its payload, which the runner can stop and observe."""
-        return bool(self.handover and self.engine_lines)
+        return bool(self.handover and self.engine_lines) and not self.other_engine
 
     def load_problem(self) -> str:
         """Return why systemd cannot use the unit's file, or ""."""

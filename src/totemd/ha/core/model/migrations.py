@@ -108,7 +108,10 @@ def as_judged_by(upgraded: Iterable[ManagedUnit], units: Iterable[ManagedUnit]) 
     result = []
     for unit in units:
         newer = judged.get(unit.name, unit)
-        result.append(replace(unit, disk=newer.disk, needs_stop_command=newer.needs_stop_command))
+        known = replace(unit, disk=newer.disk, needs_stop_command=newer.needs_stop_command)
+        if newer.may_return and not unit.may_return:
+            known = replace(known, may_return=True, engine_use=newer.engine_use)
+        result.append(known)
     return tuple(result)
 
 

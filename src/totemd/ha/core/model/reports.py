@@ -54,7 +54,7 @@ class ManagedUnit:
     needs_stop_command: bool = False
     """Whether, apart from that, only its stop command may end what it has set up for the service."""
     may_return: bool = False
-    """Whether it uses docker, podman or libvirt for something that has no guard, and that a boot may start (OWN-42)."""
+    """Whether it uses an engine for a container or guest that has no guard, and that a boot may start (OWN-42)."""
     engine_use: str = ""
     """The evidence for that and any suggested names, as a clause that follows "it"."""
     outside_work: str = ""

@@ -13,6 +13,7 @@ they are now. Only the use of an engine outlasts a stop, so the owner record kee
 import shlex
 from collections.abc import Collection
 from enum import Enum, StrEnum, auto
+from typing import Final
 
 from totemd.ha.core.model import migrations
 from totemd.ha.core.model.conditions import Condition
@@ -25,6 +26,8 @@ from totemd.ha.core.model.warning_kinds import UNFENCED
 from totemd.ids import NodeId
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import record
+
+IF_UNNAMEABLE: Final = "if docker, podman or libvirt does not know it by name, turn off its autostart on every node"
 
 
 class Proof(Enum):
@@ -173,7 +176,8 @@ def warning_about(unit: ManagedUnit, service: str, definition: Definition, machi
     if definition.fencing == Fencing.NONE:
         cure += f" and run `{change} --fencing auto`"
     if unit.may_return and not (len(reasons) > 1 and accepts(definition, unit.name, Reason.ENGINE)):
-        cure = f"name it with `{change} --payload KIND:NAME`"
+        naming = f"name it with `{change} --payload KIND:NAME`"
+        cure = f"{naming}; {IF_UNNAMEABLE} and acknowledge {warning_id(unit.name, Reason.ENGINE)}"
     elif machine.is_virtual and _may_have_disk(unit, definition):
         evidence += ", and a watchdog does not fence that on a virtual machine"
     else:

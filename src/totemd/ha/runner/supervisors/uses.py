@@ -79,6 +79,11 @@ def evident_use(unit: Unit) -> Use | None:
     return Use(f"requires {daemon}") if daemon else None
 
 
+def unnameable_use(unit: Unit) -> str:
+    """Return the evidence that a unit starts what no name can cover, or ""."""
+    return f"uses {unit.other_engine}, for which totemd has no guard" if unit.other_engine else ""
+
+
 def _use_in(lines: Iterable[str], directory: str) -> Use | None:
     calls = [call for line in lines for call in _STARTS.finditer(line) if _hands_over(call)]
     if not calls:

@@ -73,6 +73,9 @@ class Preview:
                     self.claims[name] = reading.named
                 elif reading.use:
                     self.unnamed[name] = uses.advice(reading.use)
+        for name, member in scope.members.items():
+            if evidence := uses.unnameable_use(member.unit):
+                self.unnamed[name] = evidence
         found = engines.find({one for names in self.claims.values() for one in names})
         running = [guest for guest in found.guests if guest.is_active]
         self.active = [name for name, names in self.claims.items() if any(guest.is_among(names) for guest in running)]
@@ -330,7 +333,9 @@ class Supervised(ServiceSource):
         if member is None:
             return unit
         text = ""
-        if use := self._use_of(member):
+        if evidence := uses.unnameable_use(member.unit):
+            text = evidence
+        elif use := self._use_of(member):
             text = member.advice.get(use, use.evidence)
         elif unit.name in self.tracker.listing.shared:
             text = _SHARED
