@@ -12,6 +12,7 @@ from totemd.ha.admin.file_plan import FileProposal
 from totemd.ha.admin.operations import Admin
 from totemd.ha.admin.renaming import Renaming
 from totemd.ha.admin.requests import stop_request
+from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ownership.rules import MANUAL, Contender, Terms
@@ -249,6 +250,19 @@ def test_a_plan_outlasts_a_failover(cluster):
     cluster.apply(text, dry_run=True)
     cluster.define("db", on=3)
     assert cluster.apply(text, digest=cluster.plan.digest) == {"db": "restart"}
+
+
+@pytest.mark.parametrize(
+    "rename", [rename_web, lambda cluster: cluster.apply(RENAMED + DB, prune=True)], ids=["command", "file"]
+)
+def test_a_rename_is_refused_until_a_late_stop_is_acknowledged(cluster, rename):
+    cluster.conditions["web"] = (Condition("late-stop", "17", "check its data"),)
+    with pytest.raises(Refused, match="totemctl service acknowledge web late-stop:17"):
+        rename(cluster)
+    assert not cluster.transactions
+    cluster.define("web", on=1, acknowledged=("late-stop:17",))
+    rename(cluster)
+    assert cluster.started.keys() == {"www", "db"}
 
 
 def test_a_rename_reaches_the_services_that_name_it(cluster):

@@ -49,6 +49,7 @@ class Cluster:
         self.objections = ()
         self.objections_beside = ()
         self.silent = set()
+        self.conditions = {}
 
     def define(self, name, on=0, **values):
         definition = with_values(BLANK, {"units": (f"{name}.service",), **values})
@@ -63,7 +64,10 @@ class Cluster:
         return {Path(path).name: stored for path, stored in self.documents.items() if path.startswith(DEFINITIONS)}
 
     def view(self):
-        fitness = tuple(Fitness(name, stored.revision) for name, stored in self.definitions.items())
+        fitness = tuple(
+            Fitness(name, stored.revision, conditions=self.conditions.get(name, ()))
+            for name, stored in self.definitions.items()
+        )
         files = {path: (1, encode(document)) for path, document in self.documents.items()}
         for nodeid in NAMES:
             files[f"{NODES}/{nodeid}"] = (

@@ -26,7 +26,7 @@ from totemd.ha.core.model.guards import needs_guards
 from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.core.model.migrations import with_named_mounts
 from totemd.ha.core.model.paths import DEFINITIONS
-from totemd.ha.core.model.warning_kinds import VITAL, is_momentary, kind_of
+from totemd.ha.core.model.warning_kinds import LATE_STOP, VITAL, is_momentary, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import EXCERPT_LINE, written_settings
 from totemd.ha.settings import BLANK, DEFAULTS, SETTINGS, canonical, settings_of
@@ -247,10 +247,22 @@ class FilePlan:
                 decide = deletions
             try:
                 check_writable(self.view, [f"{DEFINITIONS}/{name}"])
+                if name in self.givers:
+                    self._check_no_late_stop(name)
                 writes = {**writes, **decide(self.view, name)}
             except Refused as error:
                 raise Refused(error.code, f"nothing was changed: cannot remove {name}: {error.message}") from None
         return writes
+
+    def _check_no_late_stop(self, name: str) -> None:
+        """That warning ends with the service's name, while the data that it is about passes on."""
+        for node in self.view.service(name).nodes:
+            for warning in node.warnings:
+                if kind_of(warning.id) == LATE_STOP and not warning.acknowledged:
+                    command = f"totemctl service acknowledge {name} {warning.id}"
+                    raise Refused(
+                        "invalid", f"its warning of a late stop would be lost: check its data, and run `{command}`"
+                    )
 
     def _definition_writes(self, name: str) -> Writes:
         view = self.view
