@@ -641,3 +641,19 @@ def test_a_ticket_that_is_revoked_while_the_cluster_decides_gets_no_keys() -> No
     world.tickets.revoke(ticket.ident, NOW)
     sent = [action.message for action in sponsor.committed() if isinstance(action, Send)]
     assert [type(message) for message in sent] == [Refused]
+
+
+def test_a_ticket_that_is_revoked_while_the_guards_are_read_gets_no_keys_and_no_place() -> None:
+    world = World()
+    ticket = world.issue()
+    sponsor = _greeted(world, ticket, 2)
+    sponsor.receive(report_of(2))
+    assert world.carry(sponsor, "join") == [ReadGuards()]
+    world.tickets.revoke(ticket.ident, NOW)
+    [answer] = [action.message for action in sponsor.guards_read(b"") if isinstance(action, Send)]
+    assert isinstance(answer, Refused)
+    assert answer.code == "revoked"
+    assert sponsor.disconnected() == [Propose("abort-join")]
+    world.carry(sponsor, "abort-join")
+    assert [node.nodeid for node in world.configuration.nodes] == [1]
+    assert world.tickets.all()[0].revoked

@@ -306,6 +306,10 @@ class Sponsor:
         """Send the joining node the configuration, the keys and this list of what it must guard."""
         assert self._state is _SponsorState.GUARDS
         assert self._reservation is not None
+        # Reading the guards can take long. The state stays, as in `guards_unreadable`.
+        if self._is_revoked():
+            self._record_use("was refused (revoked)")
+            return [Send(Refused("revoked", (_REVOKED,))), Close()]
         self._state = _SponsorState.STORED
         return [Send(replace(self._reservation, guards=guards))]
 
