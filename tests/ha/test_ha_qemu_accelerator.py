@@ -3,6 +3,8 @@
 import errno
 import json
 import os
+import subprocess
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, strategies
@@ -211,3 +213,10 @@ def test_a_named_accelerator_overrules_what_the_cpu_implies(world):  # noqa: F81
 def test_the_identity_of_settings_is_that_of_the_previous_release():
     settings = Settings(("kvm", "-m", "1G"), "/srv", accelerator="tcg")
     assert settings.identity == "466085c4e86a6c86d1ed21a118a3a651c5f31016950eec3003d987fb41300d87"
+
+
+def test_the_monitor_is_not_added_with_the_deprecated_option_mon(tmp_path, monkeypatch):
+    monkeypatch.setattr(subprocess, "Popen", popen := Mock(side_effect=FileNotFoundError))
+    with pytest.raises(FileNotFoundError):
+        Qemu.launch(tmp_path, ["qemu"], incoming=False)
+    assert {"-qmp", "-mon"}.intersection(popen.call_args.args[0]) == {"-qmp"}
