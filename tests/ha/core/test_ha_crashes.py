@@ -51,6 +51,23 @@ def test_a_new_runner_takes_its_services_over_as_they_are(terms):
         assert owner.deadline == cluster.now + terms.grace_s + terms.stop_s
 
 
+@pytest.mark.parametrize(
+    ("allow", "next_owner", "reason"), [((1, 2), 2, "n1 was lost"), ((1,), 1, "across a reboot or power cut")]
+)
+def test_the_history_explains_the_next_start_if_a_reboot_has_erased_the_record_of_a_kill(allow, next_owner, reason):
+    cluster, owner = running(allow=allow)
+    owner.notes.clear()
+    owner.has_runner = False
+    owner.state = State.STOPPED
+    cluster.run(60, 100)
+    owner.restart("second")
+    owner.has_runner = True
+    cluster.run(60, 100)
+    [(event, text)] = cluster.nodes[next_owner].notes
+    assert event == "started"
+    assert reason in text
+
+
 @pytest.mark.parametrize("lack", ["has_store", "store_hangs", "loses_replies", "term"])
 def test_the_old_deadline_holds_until_a_write_of_the_new_runner_is_acknowledged(lack):
     cluster, owner = running(2, terms=Terms(watchdog_s=5))
