@@ -113,12 +113,13 @@ SETTINGS: Final = (
             _STOPS, title=None, stateful=10.0),
     Setting("watchdog_s", "watchdog", Kind.COUNT, "Watchdog timeout",
             "reset the host if the service fails to stop, using a watchdog with this timeout, or 0 for none; "
-            "use this for services that write to shared disks",
+            "use this for services that write to shared disks, unless the host is a virtual machine, "
+            "which needs a fence device for them",
             _STOPS, metavar="SECONDS", title=None, bounds=(0, 3600)),
     Setting("fencing", "fencing", Kind.TEXT, "Power fencing",
             "whether a takeover waits until a fence device has powered the owner off: always (power), never (none), "
-            "or, if the cluster has devices and the service no watchdog, for guests, mounts, agents and units "
-            "that a kill may not end (auto, the default)",
+            "or if the owner has a device, and the service needs fencing that no watchdog gives it "
+            "(auto, the default)",
             _STOPS, choices=tuple(level.value for level in Fencing)),
     Setting("stop_limit_s", "stop-limit", Kind.TIME, "Stop limit",
             "the limit for stopping a unit that has no stop timeout", _STOPS, title=None),
