@@ -22,8 +22,12 @@ def test_four_seeds_give_each_server_all_events_and_users(server):
 
 @pytest.mark.parametrize(
     ("server", "events", "users"),
-    [("samba", ["move", "cut"], USERS), ("postgresql", ["io-errors", "poweroff-all"], ["slow"])],
-    ids=list(SERVERS),
+    [
+        ("samba", ["move", "cut"], USERS),
+        ("postgresql", ["io-errors", "poweroff-all"], ["slow"]),
+        ("postgresql", ["mount-by-hand", "edit-to-mount", "pause-virtual", "fill-disk", "other-id"], []),
+    ],
+    ids=[*SERVERS, "hazards"],
 )
 def test_a_short_round_has_no_violation(tmp_path, server, events, users):
     with ExitStack() as stack:

@@ -16,5 +16,6 @@ def take_bytes(directory: Path, leaving: float) -> None:
 def take_inodes(directory: Path, leaving: float) -> None:
     directory.chmod(0o777)
     found = os.statvfs(directory)
-    for number in range(int(found.f_files * leaving), found.f_favail):
-        (directory / str(number)).touch()
+    # An earlier call's files take no inode, so each name must be new.
+    for _ in range(found.f_favail - int(found.f_files * leaving)):
+        os.close(tempfile.mkstemp(dir=directory)[0])

@@ -257,9 +257,10 @@ class DiskStep(Step):
         # A server may crash on a disk that is really full, and is then rightly restarted.
         with self.data.pausing():
             fill(directory, leaving=0)
+            filled = os.statvfs(directory)
             self._await_health(f"{DATA} is out of {lacking}")
             if not self.host.run("runuser", "-u", "nobody", "--", "cp", "/bin/sh", f"{DATA}/ballast")[0]:
-                raise Violation("false alarm", f"{DATA} still takes a file")
+                raise Violation("false alarm", f"{DATA} still takes a file; after the filling it had {filled}")
             shutil.rmtree(directory)
         self.judge.wait("false alarm", lambda: "".join(re.findall(f".*{DATA} is .*", self._health())))
         if self.service.name in self.judge.interrupted(self._first_sample):
