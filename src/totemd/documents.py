@@ -57,6 +57,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "unfenced_disk",
     "unloadable_runs",
     "used_mount",
+    "used_mounts",
     "was_present",
 )
 """Fields that are written only if they are set.

@@ -311,7 +311,10 @@ async def test_the_stop_on_a_stalled_disk_is_a_kill(host, nursery, autojump_cloc
     monkeypatch.setattr(stopping, "KILL_AGAIN_S", 0.5)
     host.watching.board.close()
     facilities = Mock(
-        partner=lambda _: READY, deadman=Mock(problem="", failure=""), scheduler=Scheduler(nursery, pytest.fail)
+        reports=lambda _: (),
+        partner=lambda _: READY,
+        deadman=Mock(problem="", failure=""),
+        scheduler=Scheduler(nursery, pytest.fail),
     )
     facilities.network.group.return_value = Mock(problem="", failure="", warnings=(), ips=())
     facilities.inventory.systemd.silent_s = 0

@@ -270,7 +270,7 @@ def test_only_the_unit_whose_own_process_uses_an_engine_is_noticed(host, words, 
 
 
 def test_the_workload_tells_of_an_engine_while_its_unit_is_still_starting(monkeypatch):
-    facilities = Mock(scheduler=Scheduler(None, print))
+    facilities = Mock(scheduler=Scheduler(None, print), reports=lambda _: ())
     workload = SystemdWorkload("app", Definition(Resources((UNIT,))), facilities, None)
     units = workload._parts.units
     units.follow(scope_with(unit_of("manage start")))
@@ -329,7 +329,9 @@ def test_a_name_that_has_matched_nothing_costs_the_takeover_also_after_a_boot(ho
 def test_new_names_end_the_evidence_of_a_stopped_service(monkeypatch):
     host_files.update(host_files.guard_path(UNIT), host_files.guard_text("app", UNIT, watched=True))
     definition = Definition(Resources((UNIT,)), payloads=("docker:wbe",), revision=3, guards_since=3)
-    workload = SystemdWorkload("app", definition, Mock(scheduler=Scheduler(None, print), nodeid=1), None)
+    workload = SystemdWorkload(
+        "app", definition, Mock(scheduler=Scheduler(None, print), reports=lambda _: (), nodeid=1), None
+    )
     workload._parts.units.follow(scope_with(unit_of("docker start web")))
     workload.note_record(OwnerRecord(Contender(), Terms(), examined=3, pinned_to=1, pinned_by=(UNIT,)))
     assert list(examine(workload._parts.units.supervised)) == [UNIT]

@@ -36,7 +36,17 @@ def found(monkeypatch):
     """Return a function that examines a service of two units. The second one uses only the root."""
 
     def examine(
-        app, mounts=(DATA,), *, pids=(), member="", shared=(), reported=(), source=None, state=State.RUNNING, **of_mount
+        app,
+        mounts=(DATA,),
+        *,
+        name="app.service",
+        pids=(),
+        member="",
+        shared=(),
+        reported=(),
+        source=None,
+        state=State.RUNNING,
+        **of_mount,
     ):
         properties = {"ActiveState": "active", "ActiveEnterTimestampMonotonic": BOOTED_US + 1, **of_mount}
 
@@ -47,11 +57,11 @@ def found(monkeypatch):
             return make_unit(name, **of_mount)
 
         monkeypatch.setattr(table, "read", lambda: [ROOT, UNRELATED, *mounts])
-        monkeypatch.setattr(cgroups, "processes", lambda unit: set(pids if unit == "app.service" else ()))
+        monkeypatch.setattr(cgroups, "processes", lambda unit: set(pids if unit == name else ()))
         scope = Scope()
-        units = {"plain.service": {"ExecStart": [("/bin/true", ["true"])]}, "app.service": app}
-        for name, settings in (units | ({member: {}} if member else {})).items():
-            scope.members[name] = Member(make_unit(name, **settings), "")
+        units = {"plain.service": {"ExecStart": [("/bin/true", ["true"])]}, name: app}
+        for unit, settings in (units | ({member: {}} if member else {})).items():
+            scope.members[unit] = Member(make_unit(unit, **settings), "")
         service = SimpleNamespace(
             definition=Definition(Resources(tuple(units), shared=shared)),
             scope=scope,
@@ -97,6 +107,29 @@ def test_a_mount_counts_if_a_process_uses_it(found, tmp_path, monkeypatch, use):
         process.kill()
         process.wait()
     assert result == ({} if use == "nothing" else {"app.service": disk.path})
+
+
+IMAGE = mount("/", "0:60", kind="overlay")
+VOLUME = mount("/data")
+
+
+@pytest.mark.parametrize(
+    ("view", "of_mount", "is_found"),
+    [
+        pytest.param([IMAGE, VOLUME], {}, True, id="volume"),
+        pytest.param([ROOT._replace(root="/var/lib/image"), VOLUME], {}, True, id="image in a directory"),
+        pytest.param([IMAGE, VOLUME], {"RequiredBy": ["local-fs.target"]}, False, id="disk of the boot"),
+        pytest.param([IMAGE, mount("/srv/data", ROOT.device)], {}, False, id="directory of the root"),
+        pytest.param([IMAGE, mount("/data", options="ro")], {}, False, id="read-only"),
+        pytest.param([ROOT, DATA], {}, False, id="PrivateTmp"),
+        pytest.param([ROOT, DATA, IMAGE], {}, False, id="in the middle of pivot_root"),
+    ],
+)
+def test_a_container_uses_its_volumes_without_an_open_file(found, monkeypatch, view, of_mount, is_found):
+    pid = 2**22 + 1
+    monkeypatch.setattr(used_disks, "namespaces", lambda pids: [(pids, view)])
+    result = found({}, name="ha-podman@app.service", pids=(pid,), **of_mount)
+    assert result == ({"ha-podman@app.service": DATA.path} if is_found else {})
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,13 @@ import trio
 from unit_models import make_unit
 from watching import scope_of
 
+from totemd.documents import decode, encode
 from totemd.ha import deadlines, host_files
 from totemd.ha.core.local.check_times import Standbys
 from totemd.ha.core.local.mount_wait import Absence
 from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.observation import CLEAR, maybe_present
+from totemd.ha.core.model.reports import AccountId, Fitness
 from totemd.ha.core.placing.risks import Machine, reasons_of, why_unfenced
 from totemd.ha.core.ports import Purpose
 from totemd.ha.mounts import seal, table
@@ -20,12 +22,16 @@ from totemd.ha.runner.activation import presence, starting
 from totemd.ha.runner.facilities import Facilities
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
+from totemd.ha.runner.hazards import account_ids, own_space
 from totemd.ha.runner.scope import Member, Role
 from totemd.ha.runner.sources import source
 from totemd.ha.runner.sources.scheduler import Scheduler
 from totemd.ha.runner.supervisors import tracker, watch
+from totemd.ha.runner.supervisors.engines import Guest
+from totemd.ha.runner.supervisors.guards import Supervisor
+from totemd.ha.runner.supervisors.listing import Listing
 from totemd.ha.runner.systemd import UnitState
-from totemd.ha.runner.watches import drivers, mount_watch
+from totemd.ha.runner.watches import drivers, mount_watch, used_disks
 from totemd.ha.runner.watches.drbd_watch import DrbdWatch
 from totemd.ha.runner.watches.stall_watch import StallWatch
 from totemd.ha.runner.workload import SystemdWorkload
@@ -33,6 +39,9 @@ from totemd.ownership.rules import MANUAL, Contender, OwnerRecord, Terms
 from totemd.ownership.states import State
 
 pytestmark = pytest.mark.trio
+
+HOST_ROOT = table.Mount(1, 0, "8:0", "/", "/", "rw", "ext4", "/dev/sda", "rw")
+DISK = table.Mount(2, 1, "8:16", "/", "/srv/data", "rw", "ext4", "/dev/sdb", "rw")
 
 
 def nothing(*_, **__):
@@ -82,6 +91,8 @@ class Host:
         self.complaints = []
         self.notes = []
         self.bugs = []
+        self.reports = []
+        self.scheduler = Scheduler(tasks, self.complaints.append)
 
     async def manage(self, unit, scope=None, leftover=None, found=State.STOPPED):
         """Return the workload of a service with this unit, after its first look."""
@@ -96,13 +107,14 @@ class Host:
             nodeid=1,
             inventory=inventory,
             network=SimpleNamespace(group=lambda *_: addresses),
-            scheduler=Scheduler(self._tasks, self.complaints.append),
+            scheduler=self.scheduler,
             kill=self.killed.append,
             deadman=deadman,
             jobs=SimpleNamespace(nodeid=1),
             changed=nothing,
             publish_log=nothing,
             standbys=lambda _: Standbys(),
+            reports=lambda _: self.reports,
             note=lambda *note: self.notes.append(note),
             note_bug=lambda name, error: self.bugs.append((name, type(error))),
         )
@@ -459,20 +471,11 @@ async def test_a_new_runner_knows_why_the_copy_needs_fencing_until_it_has_stoppe
     assert (second.state, any(map(reasons_of, second.units))) == (State.STOPPED, False)
 
 
-async def test_the_advice_about_a_local_disk_ends_its_warning(host, autojump_clock, monkeypatch):
-    def warning():
-        return why_unfenced("web", workload.definition, workload.units, Machine())
-
-    async def restart():
-        workload.stop(Purpose.RESTART)
-        with trio.fail_after(60):
-            while workload.state is not State.STOPPED:
-                await trio.sleep(0.01)
-        await start(workload, 1000)
-        assert workload.state is State.RUNNING
+@pytest.fixture
+def hand_mounted(host, monkeypatch):
+    """Give the host a disk at /srv/data that its boot has not mounted, and return the scope of a server."""
 
     async def get(name, _interface, key):
-        # The disk was mounted after the boot.
         since_us = 1 if name == "basic.target" else 2
         return {"ActiveState": "active", "ActiveEnterTimestampMonotonic": since_us}.get(key, 0)
 
@@ -481,25 +484,93 @@ async def test_the_advice_about_a_local_disk_ends_its_warning(host, autojump_clo
     systemd.describe = answer(make_unit("srv-data.mount"))
     systemd.is_shutting_down = answer(False)
     systemd.stop = lambda name, *_: systemd.states[name].update("inactive", "dead", False)
-    disk = table.Mount(1, 0, "8:16", "/", "/srv/data", "rw", "ext4", "/dev/sdb", "rw")
-    monkeypatch.setattr(table, "read", lambda: [disk])
+    monkeypatch.setattr(table, "read", lambda: [HOST_ROOT, DISK])
     scope = scope_of()
     unit = make_unit("web.service", ExecStart=[("/bin/web", ["web", "/srv/data/www"])])
     scope.members[unit.name] = Member(unit, "", Role.WORKER)
     scope.start_order.append(unit.name)
-    workload = await host.manage(unit.name, scope)
+    return scope
+
+
+async def stop(workload):
+    workload.stop(Purpose.RESTART)
+    with trio.fail_after(60):
+        while workload.state is not State.STOPPED:
+            await trio.sleep(0.01)
+
+
+def ids_of(workload):
+    return [condition.id for condition in workload.observation.conditions]
+
+
+async def test_the_volume_of_a_named_container_is_its_units_disk(host, hand_mounted, autojump_clock, monkeypatch):
+    pid = 2**22 + 1
+    view = [HOST_ROOT._replace(device="0:60", kind="overlay"), DISK._replace(path="/data")]
+    monkeypatch.setattr(used_disks, "namespaces", lambda pids: [([pid], view)] if pid in pids else [])
+    scope = scope_of("web.service", "other.service")
+    scope.start_order += scope.members
+    workload = await host.manage("web.service", scope)
+    await start(workload, 1000)
+    guest = Guest(Supervisor.DOCKER, "web", (), is_active=True, pid=pid)
+    monkeypatch.setattr(Listing, "active", lambda _: {guest: "web.service"})
+    await trio.sleep(20)
+    assert {unit.name: unit.used_mount for unit in workload.units if unit.disk} == {"web.service": "/srv/data"}
+
+
+async def test_a_disk_that_was_only_observed_can_be_full(host, hand_mounted, autojump_clock, monkeypatch):
+    host.scheduler.add(own_space.OwnSpace)
+    monkeypatch.setattr(own_space, "_measure", lambda *_: {"space": (0, 1000), "inodes": (0, 0)})
+    workload = await host.manage("web.service", hand_mounted)
+    await start(workload, 1000)
+    await trio.sleep(5)
+    assert "low-space:/srv/data" in ids_of(workload)
+
+
+async def test_ids_are_compared_for_a_disk_that_was_only_observed(host, hand_mounted, autojump_clock, monkeypatch):
+    host.scheduler.add(account_ids.AccountIds)
+    account = AccountId("web.service", ":", "user", "web", 101)
+    monkeypatch.setattr(account_ids, "_ids_of", lambda *_: [account])
+    monkeypatch.setattr(account_ids, "_local_number", lambda _: 101)
+    owner = await host.manage("web.service", hand_mounted)
+    await start(owner, 1000)
+    await trio.sleep(5)
+    # A drain chooses the next node after the stop.
+    await stop(owner)
+    assert owner.exposure.account_ids == (account,)
+    report = decode(Fitness, encode(Fitness("web", units=owner.units, exposure=owner.exposure)))
+
+    monkeypatch.setattr(account_ids, "_local_number", lambda _: 999)
+    standby = await host.manage("web.service", hand_mounted)
+    for reports, expected in (([report], ["other-id:web"]), ([], [])):
+        host.reports = reports
+        standby.note_record(None)
+        await trio.sleep(1)
+        assert ids_of(standby) == expected
+
+
+async def test_the_advice_about_a_local_disk_ends_its_warning(host, hand_mounted, autojump_clock):
+    def warning():
+        return why_unfenced("web", workload.definition, workload.units, Machine())
+
+    async def restart():
+        await stop(workload)
+        await start(workload, 1000)
+        assert workload.state is State.RUNNING
+
+    workload = await host.manage("web.service", hand_mounted)
     await start(workload, 1000)
     await restart()
     assert "if /srv/data is a local disk that no other host can reach, put it into /etc/fstab" in warning()
     assert "run `systemctl daemon-reload` there, and then `totemctl service restart web`" in warning()
 
     # At the reload, systemd makes this of an entry without noauto.
-    systemd.describe = answer(make_unit("srv-data.mount", RequiredBy=["local-fs.target"]))
+    host.systemd.describe = answer(make_unit("srv-data.mount", RequiredBy=["local-fs.target"]))
     await trio.sleep(60)
     assert "unfenced:web.service/disk" in warning(), "the finding holds until the service stops"
     await restart()
     await trio.sleep(60)
     assert warning() == ""
+    assert workload.exposure.used_mounts == ()
 
 
 @pytest.mark.parametrize("is_running", [False, True])

@@ -5,10 +5,12 @@ import re
 import subprocess
 import time
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
 from totemd_lab.booted import WORK_TREE
+from totemd_lab.booted.supervisors import IMAGE, import_image, install_podman
 from totemd_lab.failover.debian import DebianServers
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(300)]
@@ -29,6 +31,7 @@ UNITS = {
     # That is a mount from before systemd's start, as an initrd makes them.
     "plain.service": f"{SLEEPS}ExecStartPre=sleep 2\nWorkingDirectory=/lab/out\n",
 }
+NAMED = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=podman start named\nExecStop=podman stop -t 0 named\n"
 DISKS = ("program", "private", "by-hand", "boot", "local", "unrelated")
 
 
@@ -77,3 +80,42 @@ def test_a_disk_counts_if_a_unit_uses_it_and_not_every_boot_mounts_it(tmp_path):
 
         site.shell("hake", "totemctl service acknowledge hand unfenced:hand.service/disk")
         site.wait("the accepted risk allows a takeover", lambda: is_automatic("hand"), 30)
+
+
+def test_the_volume_of_a_container_counts_like_any_other_use(tmp_path):
+    with ExitStack() as stack:
+        site = DebianServers(stack, WORK_TREE, ["networkd"] * 3)
+        site.install_units({"named.service": NAMED})
+        install_podman(site.node("hake"))
+        import_image(site.node("hake"), "podman")
+        for disk in ("by-hand", "local"):
+            site.shell("hake", f"mkdir /srv/{disk}; mknod /run/{disk} b {new_disk(stack, tmp_path / disk)}")
+        site.node("hake").write("/etc/fstab", "/run/local /srv/local ext4\n")
+        site.shell("hake", "systemctl daemon-reload; mount -a; mount /run/by-hand /srv/by-hand; totemctl files wait")
+        site.shell("hake", "totemctl files mkdir -p /guests; mkdir /var/lib/plain")
+
+        def add(name, options):
+            site.shell("hake", f"totemctl service add {name} --allow hake {options}")
+
+        def warned():
+            status = site.shell("tope", "totemctl service status --json", check=False)
+            return set(re.findall(r"unfenced:(?:ha-podman@)?(\w+)\.service/disk", status))
+
+        def is_automatic(name):
+            return '"mode": "automatic"' in site.shell("tope", f"totemctl files get /totemd-services/owners/{name}")
+
+        for name, directories in {"local": ["/srv/local", "/var/lib/plain"], "hand": ["/srv/by-hand"]}.items():
+            volumes = [f"--volume={path}:/data{number}" for number, path in enumerate(directories)]
+            lines = ["--network=none", *volumes, f"{IMAGE} /bin/sleep 1000"]
+            site.shell("hake", f"totemctl files put /guests/{name}.podman", "\n".join(lines))
+            add(name, f"--unit ha-podman@{name}.service")
+        site.shell("hake", f"podman create --name named --network none -v /srv/by-hand:/data {IMAGE} /bin/sleep 1000")
+        add("named", "--unit named.service --payload podman:named --acknowledge unfenced:named.service/outside-work")
+        site.wait("they have the warning", lambda: warned() >= {"hand", "named"}, 60)
+        site.wait("they lose the takeover", lambda: not any(map(is_automatic, ("hand", "named"))), 30)
+
+        site.shell("hake", "cat /dev/zero >/srv/by-hand/ballast", check=False)
+        health = partial(site.shell, "tope", "totemctl health 2>&1", check=False)
+        site.wait("health reports the full disk", lambda: "/srv/by-hand is out of space" in health(), 60)
+        assert warned() == {"hand", "named"}
+        assert is_automatic("local")

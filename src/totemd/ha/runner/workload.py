@@ -288,6 +288,8 @@ class SystemdWorkload:
         self._starter.note_record(record)
         self._record = record
         self._recall_payloads()
+        if self._observer.follow_used_mounts():
+            self._changed()
 
     def _recall_payloads(self) -> None:
         if self._record and self._parts.units.supervised.recall(self._record, self.definition, self._host.nodeid):
@@ -401,6 +403,7 @@ class SystemdWorkload:
             described.append(escapes.with_evidence(current, evidence.get(unit.name, "")))
         is_news = tuple(described) != presence.units
         presence.units = tuple(described)
+        self._observer.follow_used_mounts()
         if is_news and self.state in _ALIVE:
             with suppress(OSError):
                 presence.record()

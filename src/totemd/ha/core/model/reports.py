@@ -127,6 +127,8 @@ class Exposure:
     """The latest runs of the service's guests whose memory the node has failed to load."""
     account_ids: tuple[AccountId, ...] = ()
     """Those that any node has reported, and that hold on this one."""
+    used_mounts: tuple[str, ...] = ()
+    """Each `ManagedUnit.used_mount` of the service's last run on the node. Unlike that, these outlast the stop."""
 
 
 @record

@@ -44,12 +44,14 @@ class Observer:
             host.nodeid, lambda: service.definition, lambda: service.state is State.STOPPED, changed
         )
         self.outside_work = OutsideWork(results_changed)
-        self.used_disks = UsedDisks(results_changed)
+        self.used_disks = UsedDisks(results_changed, lambda: parts.units.supervised.tracker.listing.active())
         # Of two failures, the earlier source's is reported.
         own = self.stalls, self.mounts, self.drbd, self.guests, parts.units.payloads, parts.units.supervised
         self._board = host.scheduler.board((*own, self.outside_work, self.used_disks), results_changed)
         self._reports = partial(host.reports, parts.name)
         self._has_scope = False
+        self._used_mounts: tuple[set[str], set[str]] = set(), set()
+        """This node's and the reported ones, as the sources have last been asked about them."""
         self.seen = UNEXAMINED
         """The last look at the service's parts."""
         self._blindness = ""
@@ -92,6 +94,20 @@ class Observer:
 
     def reconsider(self) -> None:
         self._board.reconsider()
+
+    def follow_used_mounts(self) -> bool:
+        """Tell the sources of the disks that any node has only observed. Return whether there was news."""
+        found = {unit.used_mount for unit in self._service.units if unit.used_mount}
+        # The next owner is chosen after the stop, so only another run takes a finding back.
+        if found or self._service.state is State.RUNNING:
+            self.exposed.update(used_mounts=tuple(sorted(found)))
+        own = set(self.exposed.exposure.used_mounts)
+        reported = {path for report in self._reports() for path in report.exposure.used_mounts}
+        if (own, reported) == self._used_mounts:
+            return False
+        self._used_mounts = own, reported
+        self.reconsider()
+        return True
 
     def refresh(self, others: Sequence[Condition], error: str = "") -> None:
         """Read the parts that follow events. `error` says why the last look has failed."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.ha.core.model.conditions import Condition, Effect
-from totemd.ha.core.model.reports import AccountId
+from totemd.ha.core.model.reports import AccountId, Exposure
 from totemd.ha.core.model.templates import Payload
 from totemd.ha.runner.sources.source import ServiceSource, Watched
 from totemd.ha.runner.units import Unit
@@ -69,10 +69,15 @@ def _order(account: AccountId) -> tuple[str, str, str, int]:
     return account.name, account.kind, account.unit, account.number
 
 
-def _takes_data_along(units: Collection[Unit]) -> bool:
+def _exposures(service: Watched) -> list[Exposure]:
+    return [service.exposed.exposure, *(report.exposure for report in service.reports())]
+
+
+def _takes_data_along(units: Collection[Unit], own: Exposure) -> bool:
     """An agent shows only as it runs whether it mounts something. Raises OSError."""
     agents = [unit.name for unit in units if unit.payload is Payload.FOREIGN]
-    return any(unit.shares_storage for unit in units) or any(block_devices.mount_points(agents))
+    has_disk = bool(own.used_mounts) or any(unit.shares_storage for unit in units)
+    return has_disk or any(block_devices.mount_points(agents))
 
 
 class AccountIds(ServiceSource):
@@ -81,17 +86,18 @@ class AccountIds(ServiceSource):
 
     def concerns(self, service: Watched) -> bool:
         units = (member.unit for member in service.scope.members.values())
-        return any(unit.shares_storage or unit.payload is Payload.FOREIGN for unit in units)
+        may_have_disk = any(unit.shares_storage or unit.payload is Payload.FOREIGN for unit in units)
+        return may_have_disk or any(exposure.used_mounts for exposure in _exposures(service))
 
     async def examine(self, service: Watched) -> list[Condition]:
         members = [member.unit for member in service.scope.members.values()]
         # A numeric id is the same everywhere, and systemd gives a DynamicUser= its files at each start.
         units = {unit.name: unit for unit in members if unit.kind == "service" and (unit.is_root or unit.user)}
-        exposures = (service.exposed.exposure, *(report.exposure for report in service.reports()))
-        reported = {account for exposure in exposures for account in exposure.account_ids}
+        reported = {account for exposure in _exposures(service) for account in exposure.account_ids}
         known = [one for one in reported if one.unit in units and one.setting == _setting(units[one.unit])]
         running = {}
-        is_writing = service.state is State.RUNNING and await self.in_thread(_takes_data_along, members)
+        own = service.exposed.exposure
+        is_writing = service.state is State.RUNNING and await self.in_thread(_takes_data_along, members, own)
         for unit in units.values() if is_writing else ():
             # A server such as PostgreSQL changes its user by itself.
             is_asked = unit.is_root and not unit.is_template

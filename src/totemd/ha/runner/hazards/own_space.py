@@ -56,9 +56,10 @@ def _measure(path: str, stop: Event) -> dict[str, tuple[int, int]]:
     return {"space": (available * block_bytes, usable * block_bytes), "inodes": (free_inodes, inodes)}
 
 
-def _measure_all(units: list[Unit], stop: Event) -> dict[str, dict[str, tuple[int, int]]]:
+def _measure_all(units: list[Unit], used_mounts: tuple[str, ...], stop: Event) -> dict[str, dict[str, tuple[int, int]]]:
     paths = block_devices.mount_points([unit.name for unit in units])
     paths.update(path for unit in units for path in unit.mounted_paths)
+    paths.update(used_mounts)
     on_top = {mount.path: mount for mount in table.read() if mount.path in paths}
     writable = sorted(path for path, mount in on_top.items() if "rw" in mount.options.split(","))
     return {path: _measure(path, stop) for path in writable if not stop.is_set()}
@@ -74,7 +75,8 @@ class OwnSpace(ServiceSource):
     def concerns(self, service: Watched) -> bool:
         is_up = service.state in (State.RUNNING, State.PAUSED)
         units = (member.unit for member in service.scope.members.values())
-        return is_up and any(unit.mounted_paths or block_devices.may_mount(unit.name) for unit in units)
+        may_mount = any(unit.mounted_paths or block_devices.may_mount(unit.name) for unit in units)
+        return is_up and (may_mount or bool(service.exposed.exposure.used_mounts))
 
     def pause_s(self) -> float:
         # Each look costs a process for each mount, and a node may have hundreds.
@@ -84,7 +86,7 @@ class OwnSpace(ServiceSource):
         units = [member.unit for member in service.scope.members.values()]
         stop = Event()
         try:
-            measured = await self.in_thread(_measure_all, units, stop)
+            measured = await self.in_thread(_measure_all, units, service.exposed.exposure.used_mounts, stop)
         finally:
             # The scheduler cancels this as the service begins to stop.
             stop.set()

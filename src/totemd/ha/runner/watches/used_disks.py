@@ -2,22 +2,25 @@
 
 The kernel does not record who has mounted a file system, and the time proves nothing. So a mount counts only if the
 unit uses it. It is the host's own if the boot mounts it, unless another node would mount it for the service.
+A container uses all its writable volumes, so its main process tells enough.
 """
 
 import os
 import re
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
 from totemd.ha.core.model.observation import CLEAR, Observation
 from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.placing.risks import reasons_of
 from totemd.ha.mounts import table
 from totemd.ha.mounts.stack import namespaces
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.sources.source import ServiceSource, Watched
+from totemd.ha.runner.supervisors.engines import Guest
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_unshared
 from totemd.ha.runner.watches.block_devices import DESCRIPTORS_MAX, PROCESSES_MAX
@@ -36,16 +39,20 @@ def with_mount(unit: ManagedUnit, path: str) -> ManagedUnit:
 
 
 def _programs(scope: Scope) -> list[Unit]:
-    units = (member.unit for member in scope.members.values())
-    return [unit for unit in units if unit.kind == "service" and not (unit.payload or unit.shares_storage)]
+    """Return the units that are not yet known to have a disk, by their commands or by their kind."""
+    services = (member.unit for member in scope.members.values() if member.unit.kind == "service")
+    return [unit for unit in services if not reasons_of(ManagedUnit(unit.name, disk=unit.shares_storage))]
 
 
 class UsedDisks(ServiceSource):
     topic = "disks"
 
-    def __init__(self, changed: Callable[[], object] = lambda: None) -> None:
-        """`changed()` is called when `found` has changed."""
+    def __init__(
+        self, changed: Callable[[], object] = lambda: None, guests: Callable[[], Mapping[Guest, str]] = dict
+    ) -> None:
+        """`changed()` is called when `found` has changed. `guests()` has the named payloads, each with its unit."""
         self._changed = changed
+        self._guests = guests
         self._state: object = None
         self._state_since = 0.0
         self.found: dict[str, str] = {}
@@ -75,7 +82,8 @@ class UsedDisks(ServiceSource):
     ) -> dict[str, str]:
         """Look now. `elsewhere` has the units that any node counts as the service's disks. Raises OSError."""
         found = {}
-        for unit, path in await self.in_thread(lambda: list(_used_mounts(_programs(scope)))):
+        guests = self._guests()
+        for unit, path in await self.in_thread(lambda: list(_used_mounts(_programs(scope), guests))):
             mount = table.mount_unit(path)
             if mount in scope.members or mount in shared:
                 continue
@@ -94,17 +102,20 @@ async def _is_of_host(systemd: Systemd, mount: str) -> bool:
     return bool(unit.triggered_by) or any(name.endswith(".target") for name in unit.pulled_by)
 
 
-def _used_mounts(units: Iterable[Unit]) -> Iterator[tuple[str, str]]:
+def _used_mounts(units: Iterable[Unit], guests: Mapping[Guest, str]) -> Iterator[tuple[str, str]]:
     """Yield the units' names with the first mount point of each writable disk that they use, except the root."""
     host = table.read()
     for unit in units:
         named = [table.mount_point(name) for name in unit.after if name.endswith(".mount")]
         named += (path for words in unit.starts for word in words for path in _PATH.findall(word))
         pids = sorted(cgroups.processes(unit.name))[:PROCESSES_MAX]
+        pids += (guest.pid for guest, name in guests.items() if name == unit.name and guest.pid)
         views = {pid: mounts for group, mounts in namespaces(pids) for pid in group}
         used = _holding(named, host)
         for pid in pids:
             used |= _holding(_open_paths(pid), views.get(pid, host))
+        for view in views.values():
+            used |= _volumes(view, host)
         for mount in used:
             # A bind mount is judged by its source.
             first = next((one for one in host if one.device == mount.device), mount)
@@ -112,6 +123,14 @@ def _used_mounts(units: Iterable[Unit]) -> Iterator[tuple[str, str]]:
             # ZFS mounts each new dataset of the host's own pools, without a unit that says so.
             if first.path != "/" and is_writable and first.disk and first.kind != "zfs":
                 yield unit.name, first.path
+
+
+def _volumes(view: list[table.Mount], host: list[table.Mount]) -> set[table.Mount]:
+    """Return the writable mounts of a container. A namespace that has the host's root has merely inherited its own."""
+    roots = {(mount.device, mount.root) for mount in view if mount.path == "/"}
+    if all((root.device, root.root) in roots for root in _holding(["/"], host)):
+        return set()
+    return {mount for mount in view if "rw" in mount.options.split(",")}
 
 
 def _holding(paths: Iterable[str], mounts: list[table.Mount]) -> set[table.Mount]:
