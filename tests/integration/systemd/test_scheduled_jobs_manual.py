@@ -7,12 +7,14 @@ import json
 import re
 import time
 from contextlib import ExitStack
+from random import Random
 
 import pytest
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, ROOT, BootedCluster
 from totemd_lab.console import steps
+from totemd_lab.failover import crashes
 from totemd_lab.requirements import require
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(600)]
@@ -39,6 +41,13 @@ SHARED = {
     "second.service": "[Unit]\nRequires=common.service timed.service\n" + STEP.replace("finish-steps", "finish-second"),
     "common.service": STEP,
     "timed.service": STEP,
+}
+SKIPPING = {
+    "app.service": "[Unit]\nWants=unmet.service declined.service\n" + STEP + "RemainAfterExit=yes\n",
+    "unmet.service": "[Unit]\nConditionPathExists=/run/no\nWants=prepare.service\n[Service]\nExecStart=sleep 600\n",
+    "declined.service": "[Unit]\nWants=prepare.service\n[Service]\nExecCondition=false\nExecStart=sleep 600\n",
+    "prepare.service": STEP,
+    "once.service": STEP,
 }
 
 PART = "[Unit]\nPartOf=app.service\n"
@@ -288,6 +297,34 @@ def test_instances_of_a_template_that_is_part_of_the_service_run_once_and_stay_b
         assert site.node(name).property("backup@a.timer", "ActiveState") == "inactive"
     site.shell("tope", "rm /etc/systemd/system/*.d/zz-totemd-hold.app.conf; systemctl restart timers.target")
     assert site.node("tope").property("backup@a.timer", "ActiveState") == "active"
+
+
+def test_neither_a_new_runner_nor_a_service_that_is_added_again_repeats_anything(site):
+    moment = time.strftime("%F %T UTC", time.gmtime(time.time() - 60))
+    timer = f"[Timer]\nAccuracySec=1ms\nPersistent=true\nOnCalendar={moment}\nOnCalendar=2099-01-01\n"
+    for host in site.nodes:
+        (host.out / "steps").unlink(missing_ok=True)
+        for name, text in (SKIPPING | {"once.timer": timer}).items():
+            host.write(f"/etc/systemd/system/{name}", text)
+        host.must("sh", "-c", "systemctl daemon-reload; touch /run/finish-steps; mkdir -p /var/lib/systemd/timers")
+        host.must("touch", "-d", "yesterday", "/var/lib/systemd/timers/stamp-once.timer")
+    site.ctl("service add again --unit app.service --unit once.timer --prefer hake")
+    site.wait("the job has run", lambda: site.service("again")["timers"][0]["result"] == "success")
+    runs = site.runs("steps")
+    assert set(runs) == {("hake", "app"), ("hake", "prepare"), ("hake", "once")}
+
+    crashes.crash_once(site.node("hake"), ["app.service"], Random(1), time.sleep)
+    assert site.runs("steps") == runs
+
+    site.ctl("service remove again")
+    # Another job's record is written meanwhile.
+    site.ctl("service stop report")
+    site.ctl("service start report")
+    site.ctl("service add again --unit once.timer --prefer ling")
+    site.wait("ling drops the repeat", lambda: "No jobs" in site.shell("ling", "systemctl list-jobs"))
+    assert site.node("ling").property("once.timer", "LastTriggerUSec")
+    assert site.runs("steps") == runs
+    site.ctl("service remove again")
 
 
 def test_a_stop_interrupts_the_job(site):
