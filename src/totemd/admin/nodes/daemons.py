@@ -201,7 +201,7 @@ def kill_node(
 def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force: _Force = False) -> Shutdown:
     """Make a node's daemon leave the ring cleanly and exit, unless one of its clients objects."""
     # Imported here, so that `totemctl node pause` starts quickly.
-    from totemd.admin.nodes.evacuation import move_before_shutdown, spare_own_shell
+    from totemd.admin.nodes.evacuation import move_before_shutdown, move_if_scheduled, spare_own_shell
 
     client = session.daemon
     nodeid = client.welcome.nodeid if node is None else session.member(node).nodeid
@@ -211,6 +211,7 @@ def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force
     force = force or (session.is_local and node is None)
     spare_quorum(session, nodeid, force=force)
     if stops_runner := is_here and session.is_local and has_runner(session.socket):
+        move_if_scheduled(session, nodeid, MOVE_TIMEOUT_S)
         # Unlike a drain, this also works without quorum, and stops a service that no other node can run.
         session.progress("moving this node's highly available services to other nodes")
         if not stop_runner(is_going=True):

@@ -49,6 +49,20 @@ def move_before_shutdown(session: Session, nodeid: NodeId, timeout_s: float) -> 
             ) from None
 
 
+def move_if_scheduled(session: Session, nodeid: NodeId, timeout_s: float) -> None:
+    """Move a node's services if one has a timer: a drain waits for a running job, and the runner's exit does not."""
+    if not (found := _inspect(session)):
+        return
+    admin, view = found
+    if not any(view.service(name).timers and not view.in_maintenance(name) for name in view.owned_by(nodeid)):
+        return
+    with ExitStack() as drain:
+        try:
+            _drain(session, admin, view, nodeid, timeout_s, drain)
+        except TotemdClientError as error:
+            session.warn(f"the shutdown does not wait for scheduled jobs, because the drain has failed: {error}")
+
+
 @contextmanager
 def evacuated(session: Session, node: str | None, timeout_s: float, *, moves: bool) -> Iterator[None]:
     """Move the services off a node before the `with` block removes it. `node` is None for the local node.
