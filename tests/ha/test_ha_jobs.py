@@ -509,7 +509,7 @@ async def test_a_commit_that_lands_after_the_stop_leaves_the_run_owed(cluster, a
 @pytest.mark.trio
 @pytest.mark.parametrize("is_cut_off", [False, True])
 @pytest.mark.parametrize("loses_replies", [False, True])
-async def test_an_interrupted_run_is_named_once_until_the_next_success_and_not_repeated(
+async def test_an_interrupted_run_is_named_once_until_it_is_acknowledged_and_not_repeated(
     cluster, autojump_clock, is_cut_off, loses_replies
 ):
     async with cluster(loses_replies=loses_replies) as (world, one, two):
@@ -522,29 +522,47 @@ async def test_an_interrupted_run_is_named_once_until_the_next_success_and_not_r
         one.is_connected = True
         one.read()
         two.start_runner()
-        await until(42)
+        await until(46)
         assert two.failures == [f"job-failed:{name}.service/20270115T080020Z" for name in NAMES]
         assert all(map(is_momentary, two.failures))
         text = "the run of {}.service that began on n1 at 2027-01-15 08:00:20 UTC was interrupted"
         assert sorted(world.history) == [("interrupted", text.format(name)) for name in NAMES]
-        await until(46)
+        first, second = two.failures
+        world.definition = replace(world.definition, acknowledged=(first,))
+        await until(59)
         assert world.ran((1, 20), (2, 40))
-        assert two.failures == []
+        assert two.failures == [second]
 
 
 @pytest.mark.trio
-async def test_a_host_that_returns_tells_that_its_run_has_ended(cluster, autojump_clock):
+async def test_interruptions_and_a_failure_do_not_hide_each_other(cluster, autojump_clock):
+    async with cluster(status=3) as (world, one, two):
+        await until(21)
+        await one.release()
+        two.take()
+        await until(61)
+        await two.release()
+        one.take()
+        await until(70)
+        ends = "", "/20270115T080020Z", "/20270115T080100Z"
+        assert one.failures == [f"job-failed:{name}.service{end}" for name in NAMES for end in ends]
+        assert len(world.history) == 4
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("back_at", [30, 50])
+async def test_a_host_that_returns_tells_that_its_run_has_ended(cluster, autojump_clock, back_at):
     async with cluster() as (_, one, two):
         await until(21)
         one.is_connected = False
         await until(25)
         await one.release()
         two.take()
-        await until(30)
+        await until(back_at)
         assert len(two.failures) == 2
         one.is_connected = True
         one.read()
-        await until(34)
+        await until(back_at + 4)
         assert two.failures == []
 
 

@@ -2,12 +2,13 @@
 
 from contextlib import ExitStack
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from totemd.admin import services
 from totemd.admin.errors import CommandError
-from totemd.admin.nodes import evacuation
+from totemd.admin.nodes import daemons, evacuation
 from totemd.client._decoding import decode as decode_reply
 from totemd.client.errors import Refused
 from totemd.client.records import Node, decode_status
@@ -302,6 +303,57 @@ def test_a_node_that_leaves_the_cluster_waits_for_its_job(admin, files, ends_job
     with ExitStack() as until:
         assert not evacuation._drain(session, admin, files.view(), 1, 60, until).owned_by(1)
     assert f"the move of {NAME} has interrupted a.service, and that run is not repeated" in warnings
+
+
+@pytest.fixture
+def shut_down_here(admin, files, monkeypatch):
+    """Return a function that shuts node 1 down. It returns the warnings, and the view at the stop of the runner."""
+    views = []
+    session = Mock(is_local=True)
+    session.daemon.welcome.nodeid = 1
+    session.daemon.nodes = list
+    monkeypatch.setattr(evacuation, "Admin", lambda *_: admin)
+    monkeypatch.setattr(evacuation, "spare_own_shell", Mock())
+    monkeypatch.setattr(daemons, "spare_quorum", Mock())
+    monkeypatch.setattr(daemons, "has_runner", lambda _: True)
+    monkeypatch.setattr(daemons, "stop_runner", lambda **_: views.append(files.view()) or True)
+
+    def shut_down():
+        daemons.shut_down.function(session)
+        session.daemon.shutdown.assert_called_once()
+        return "\n".join(call.args[0] for call in session.warn.call_args_list), *views
+
+    return shut_down
+
+
+@pytest.mark.parametrize("result", ["success", "interrupted"])
+def test_the_shutdown_of_this_node_waits_for_its_job(ends_job, shut_down_here, result):
+    ends_job([result])
+    warnings, view = shut_down_here()
+    assert (view.owned_by(1), view.snapshot.policy.drained) == ([], ())
+    assert ("has interrupted a.service" in warnings) == (result == "interrupted")
+
+
+def test_a_refused_drain_does_not_prevent_the_shutdown_of_this_node(files, ends_job, shut_down_here):
+    files.edit(Definition, DEFINITION, allow=(1,), prefer=())
+    warnings, view = shut_down_here()
+    assert (view.owned_by(1), view.snapshot.policy.drained) == ([NAME], ())
+    assert "does not wait for scheduled jobs" in warnings
+
+
+def test_a_node_without_jobs_is_not_drained_before_its_runner_stops(files, shut_down_here):
+    before = dict(files.contents)
+    warnings, _ = shut_down_here()
+    assert (warnings, files.contents) == ("", before)
+
+
+def test_acknowledgements_of_runs_do_not_pile_up(admin, files):
+    gone, named, new = (f"job-failed:a.service/2027011{day}T080000Z" for day in range(3))
+    lasting = "job-failed:a.service", "missing:/srv/a"
+    files.edit(Definition, DEFINITION, acknowledged=(gone, named, *lasting))
+    files.reports(1, warnings=(Caveat(named, "interrupted"), Caveat(new, "interrupted")))
+    admin.acknowledge(NAME, [new])
+    assert set(files.view().snapshot.definitions[NAME].acknowledged) == {named, new, *lasting}
 
 
 @pytest.mark.parametrize("is_forecast", [False, True])

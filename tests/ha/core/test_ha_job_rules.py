@@ -1,5 +1,7 @@
 """When a job may start, what has become of a run, and how long a move waits for it."""
 
+from functools import reduce
+
 import pytest
 from test_ha_decisions import running
 
@@ -7,7 +9,7 @@ from totemd.documents import encode
 from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.core.local.jobs import Action, JobState, Schedule, credible, decide, end_here, follow
 from totemd.ha.core.model.definitions import Policy
-from totemd.ha.core.model.job_runs import RETIRED_MAX, JobRecord, JobRecords, Run, Stamp
+from totemd.ha.core.model.job_runs import INTERRUPTED_MAX, RETIRED_MAX, JobRecord, JobRecords, Run, Stamp
 from totemd.ha.core.model.migrations import with_stamps
 from totemd.ha.core.model.paths import POLICY
 from totemd.ha.core.ports import Purpose, RunningJob
@@ -113,14 +115,28 @@ def test_only_the_next_owner_calls_a_run_interrupted_and_only_its_own_node_corre
     assert follow(BUSY, HERE, {"other": Run(result="success")}) == BUSY
     assert follow(BUSY, JobState(2, NOW, is_owner=False), {}) == BUSY
     lost = follow(BUSY, JobState(2, NOW, is_owner=True), {})
-    assert lost.failure == lost.last == replace(RUN, result="interrupted", ended_by=2)
+    assert lost.interrupted == (lost.last,) == (replace(RUN, result="interrupted", ended_by=2),)
     assert follow(lost, HERE, {"t": Run(result="interrupted")}) == lost
     assert lost.served_us == 100
     postponed = follow(lost, HERE, {"t": Run(result="postponed")})
-    assert (postponed.served_us, postponed.failure) == (50, Run())
+    assert (postponed.served_us, postponed.failure, postponed.interrupted) == (50, Run(), ())
     failed = follow(lost, HERE, {"t": Run(result="exit-code", exit_status=3)})
     assert failed.failure == replace(RUN, result="exit-code", exit_status=3, ended_by=1)
     assert follow(failed, HERE, {"t": Run(result="postponed")}) == failed
+    assert failed.interrupted == ()
+
+
+@pytest.mark.parametrize("result", ["success", "postponed", "exit-code", "interrupted"])
+def test_after_a_later_run_only_its_own_success_clears_an_interrupted_one(result):
+    other = Run(1, "interrupted", ticket="other")
+    stored = IDLE.with_run(other).with_run(replace(RUN, result="interrupted")).with_run(Run(200, "timeout"))
+    new = follow(stored, HERE, {"t": Run(result=result)})
+    assert new == (replace(stored, interrupted=(other,)) if result == "success" else stored)
+
+
+def test_only_the_latest_interrupted_runs_are_kept():
+    runs = [Run(at, "interrupted", ticket=str(at)) for at in range(INTERRUPTED_MAX + 2)]
+    assert reduce(JobRecord.with_run, runs, IDLE).interrupted == tuple(runs[2:])
 
 
 @pytest.mark.parametrize(("result", "stands"), [("running", True), ("skipped", True), ("success", False)])

@@ -74,6 +74,12 @@ class Site(BootedCluster):
         checks = json.loads(self.shell("tope", "totemctl health --json", check=False))["checks"]
         return any(one["id"] == "service_work" and one["result"] != "passed" for one in checks)
 
+    def acknowledge_run(self):
+        warnings = {one["id"] for node in self.service()["nodes"] for one in node["warnings"]}
+        (warning,) = (one for one in warnings if one.startswith("job-failed:report.service/"))
+        self.ctl(f"service acknowledge report {warning}")
+        self.wait("the warning ends", lambda: not self.warns())
+
     def wait_for_owner(self, name):
         self.wait(f"{name} has the timer", lambda: self.node(name).property("report.timer", "SubState") == "waiting")
         # A repeated job would follow the timer's start at once.
@@ -142,9 +148,7 @@ def test_a_failover_interrupts_the_job_and_health_names_the_run(site):
         site.wait("health warns", site.warns)
         assert site.result() == "interrupted"
         assert "that began on hake" in site.ctl("history")
-        (warning,) = set(re.findall(r"job-failed:report.service/\w+", json.dumps(site.service())))
-        site.ctl(f"service acknowledge report {warning}")
-        site.wait("the warning ends", lambda: not site.warns())
+        site.acknowledge_run()
     site.wait_for_runner("hake")
     assert site.runs() == [("hake", "began")]
 
@@ -154,6 +158,18 @@ def test_a_move_waits_for_the_job(site):
     site.shell("hake", "systemd-run --on-active=5 --timer-property=AccuracySec=1ms touch /run/finish")
     assert "waits up to 15 min for report.service" in site.ctl("service move report ling 2>&1")
     site.wait_for_owner("ling")
+    assert site.runs() == [("hake", "began"), ("hake", "ended")]
+    assert (site.result(), site.warns()) == ("success", False)
+
+
+def test_a_shutdown_of_the_node_waits_for_the_job(site):
+    site.begin_slow_job()
+    site.shell("hake", "systemd-run --on-active=8 --timer-property=AccuracySec=1ms touch /run/finish")
+    output = site.shell("hake", "totemctl node shutdown 2>&1")
+    site.wait_for_owner("ling")
+    site.shell("hake", "systemctl restart totemd")
+    site.wait_for_runner("hake")
+    assert "waits up to 15 min for report.service" in output
     assert site.runs() == [("hake", "began"), ("hake", "ended")]
     assert (site.result(), site.warns()) == ("success", False)
 
@@ -173,6 +189,13 @@ def test_a_drain_that_outlasts_its_limit_fails(site):
     assert "has interrupted report.service" in output
     assert "status 0" not in output
     site.wait("health warns", lambda: site.result() == "interrupted" and site.warns())
+
+    owner = site.service()["node"]
+    site.shell(owner, "systemctl daemon-reload; touch /run/finish; systemctl start report.service")
+    site.wait("a later run succeeds", lambda: site.result() == "success")
+    time.sleep(2)
+    assert site.warns()
+    site.acknowledge_run()
 
 
 def test_a_job_in_maintenance_starts_late_and_once_after_a_restart_of_the_runner(site):

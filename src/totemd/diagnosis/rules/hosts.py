@@ -398,8 +398,8 @@ RULES: Final = {
     ),
     "service_work.job": Rule(
         "a job of service {service} does not work: {text}",
-        "read `{command}` on the node that ran it; the warning ends with the job's next success, or when you "
-        "acknowledge {warning}",
+        "read `{command}` on the node that ran it; the warning ends when you acknowledge {warning} or, unless the run "
+        "was interrupted, with the job's next success",
         "journalctl -u {what:quoted}",
     ),
     "service_work.space": Rule(

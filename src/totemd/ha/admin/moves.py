@@ -200,14 +200,14 @@ def under_way(view: View, source: NodeId) -> dict[str, Migration]:
 
 def interruptions(before: View, after: View, names: Collection[str]) -> Iterator[str]:
     """Yield a sentence for each job of these services whose run was interrupted between the two views."""
-    known = {one.failure.ticket for one in before.snapshot.jobs.jobs}
+    known = {run.ticket for one in before.snapshot.jobs.jobs for run in one.interrupted}
     for one in after.snapshot.jobs.jobs:
         if one.service not in names or one.service not in after.names:
             continue
         # The status shows it before the next owner has recorded it.
         timers = after.service(one.service).timers if one.last.result == RUNNING else ()
         is_left_behind = any(timer.job == one.job and timer.result == INTERRUPTED for timer in timers)
-        if is_left_behind or (one.failure.result == INTERRUPTED and one.failure.ticket not in known):
+        if is_left_behind or any(run.ticket not in known for run in one.interrupted):
             yield f"the move of {one.service} has interrupted {printable(one.job)}, and that run is not repeated"
 
 

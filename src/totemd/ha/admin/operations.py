@@ -50,6 +50,7 @@ from totemd.ha.core.model.warning_kinds import (
     DUPLICATE_MAC,
     SHARED_DISK,
     STRAY_COPY,
+    is_about_run,
 )
 from totemd.ha.core.placing.balance import is_movable, rebalance
 from totemd.ha.core.placing.layout import Destination
@@ -331,7 +332,8 @@ class Admin:
             foreseen.update(warning_id(unit.name, Reason.ENGINE) for unit in returning)
             if unknown := sorted(set(ids) - current - foreseen - before):
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
-            after = before.union(ids)
+            # An acknowledged run is forgotten, and its id would only count against the limit.
+            after = {one for one in before if one in current or not is_about_run(one)}.union(ids)
             if undo:
                 taken_back = set(map(same_warning, ids or before))
                 after = {one for one in before if same_warning(one) not in taken_back}

@@ -103,7 +103,7 @@ def end_here(run: Run, state: JobState) -> Run | None:
 
 
 def follow(stored: JobRecord, state: JobState, ends: Mapping[str, Run]) -> JobRecord:
-    """Bring the last run up to date. `ends` has the latest results on this host, by ticket."""
+    """Bring the recorded runs up to date. `ends` has the latest results on this host, by ticket."""
     last = stored.last
     # A node that was cut off knows better than its successor.
     if last.result in (RUNNING, INTERRUPTED) and (end := ends.get(last.ticket)):
@@ -114,7 +114,8 @@ def follow(stored: JobRecord, state: JobState, ends: Mapping[str, Run]) -> JobRe
         return stored.with_run(last)
     if state.is_owner and last.result != RUNNING and (seen := _uncommitted_run(stored, state)):
         return stored.with_run(seen)
-    return stored
+    unfinished = (run for run in stored.interrupted if ends.get(run.ticket, run).result != SUCCESS)
+    return replace(stored, interrupted=tuple(unfinished))
 
 
 def _uncommitted_run(stored: JobRecord, state: JobState) -> Run | None:

@@ -18,6 +18,8 @@ POSTPONED: Final = "postponed"
 """The service stopped between the commit and the start, so the run is still owed."""
 INTERRUPTED: Final = "interrupted"
 """The run was killed, or its node has lost the service without recording an end."""
+INTERRUPTED_MAX: Final = 16
+"""How many interrupted runs of a job wait for an acknowledgement. Earlier ones remain only in the history."""
 RETIRED_MAX: Final = 64
 """For how many jobs of removed services the file keeps what was served. Each write carries them."""
 
@@ -53,19 +55,24 @@ class JobRecord:
     """The request that started the service, if each run since then was committed. Only then is a missed one owed."""
     last: Run = Run()
     failure: Run = Run()
-    """The latest run that has failed, until a later one succeeds."""
+    """The latest run that has failed by itself, until a later one succeeds."""
+    interrupted: tuple[Run, ...] = ()
+    """The runs that were interrupted, until each is acknowledged. A later success does not make up for them."""
     is_retired: bool = False
     """Whether `served_us` is from a removed service. It prevents a repeat, but no missed run is owed."""
 
     def with_run(self, run: Run) -> "JobRecord":
         """Return the record with a new run, or with news about the last one."""
         failure = self.failure
-        if run.has_failed:
+        interrupted = tuple(one for one in self.interrupted if one.ticket != run.ticket)
+        if run.result == INTERRUPTED:
+            interrupted = (*interrupted, run)[-INTERRUPTED_MAX:]
+        elif run.has_failed:
             failure = run
-        elif run.result == SUCCESS or run.ticket == failure.ticket:
+        elif run.result == SUCCESS:
             failure = Run()
         served_us = run.served_before_us if run.result == POSTPONED else self.served_us
-        return replace(self, served_us=served_us, last=run, failure=failure)
+        return replace(self, served_us=served_us, last=run, failure=failure, interrupted=interrupted)
 
 
 @record

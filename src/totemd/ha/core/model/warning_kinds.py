@@ -87,7 +87,12 @@ def kind_of(warning: str) -> str:
     return warning.partition(":")[0]
 
 
+def is_about_run(warning: str) -> bool:
+    """Return whether a warning names an interrupted run of a job."""
+    return kind_of(warning) == JOB_FAILED and ONE_RUN in warning
+
+
 def is_momentary(warning: str) -> bool:
     """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
     kinds = UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK, ADDRESS_TAKEN, NO_GUARD
-    return kind_of(warning) in kinds or (kind_of(warning) == JOB_FAILED and ONE_RUN in warning)
+    return kind_of(warning) in kinds or is_about_run(warning)

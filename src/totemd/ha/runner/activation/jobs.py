@@ -139,9 +139,10 @@ class SharedJobs:
         self._version = version
         for new in snapshot.jobs.jobs:
             # The reply to a write can get lost, so the history follows the file.
-            is_news = new.failure != self._records.get(new.job, new).failure
-            if is_news and new.failure.result == INTERRUPTED and new.failure.ended_by == self.nodeid:
-                self._host.note(new.service, "interrupted", self.failure_of(new).evidence)
+            known = self._records.get(new.job, new).interrupted
+            for run in new.interrupted:
+                if run.ended_by == self.nodeid and run not in known:
+                    self._host.note(new.service, "interrupted", self.warning(new.job, run).evidence)
         changed: set[JobRecord | Stamp] = {*self._stored.jobs, *self._stored.stamps}
         changed ^= {*snapshot.jobs.jobs, *snapshot.jobs.stamps}
         self._stored = snapshot.jobs
@@ -193,16 +194,15 @@ class SharedJobs:
             while self._version == based_on:
                 await trio.sleep(_PAUSE_S)
 
-    def failure_of(self, stored: JobRecord) -> Condition:
-        run = stored.failure
+    def warning(self, job: str, run: Run) -> Condition:
         if run.result != INTERRUPTED:
             cause = f"exit status {run.exit_status}" if run.exit_status else run.result
-            return Condition(JOB_FAILED, stored.job, f"{stored.job} has failed ({cause})")
+            return Condition(JOB_FAILED, job, f"{job} has failed ({cause})")
         # The id names the run, so that an acknowledgement does not cover the next one.
         began = time.gmtime(run.started_us // 10**6)
-        subject = stored.job + ONE_RUN + time.strftime("%Y%m%dT%H%M%SZ", began)
+        subject = job + ONE_RUN + time.strftime("%Y%m%dT%H%M%SZ", began)
         where = f"on {self._host.label(run.nodeid)} at {time.strftime('%F %T UTC', began)}"
-        return Condition(JOB_FAILED, subject, f"the run of {stored.job} that began {where} was interrupted")
+        return Condition(JOB_FAILED, subject, f"the run of {job} that began {where} was interrupted")
 
 
 class Jobs:
@@ -303,9 +303,10 @@ class Jobs:
         running = []
         for job in self._jobs:
             stored = self._record(job)
-            is_last_owner = not definition.started and stored.failure.nodeid == self._nodeid
-            if stored.failure.result and (state in (State.RUNNING, State.PAUSED) or is_last_owner):
-                conditions.append(self._shared.failure_of(stored))
+            for run in (stored.failure, *stored.interrupted):
+                is_last_owner = not definition.started and run.nodeid == self._nodeid
+                if run.result and (state in (State.RUNNING, State.PAUSED) or is_last_owner):
+                    conditions.append(self._shared.warning(job, run))
             if self._runs_here(stored.last):
                 units = (self._scope.members[name].unit for name in (job, *self._tasks(job)))
                 running.append(RunningJob(max(unit.run_limit_s or MOVE_WAIT_S for unit in units), job))
@@ -341,6 +342,8 @@ class Jobs:
                 new, action = decide(new, state, schedule or Schedule(since=stored.since, is_held=self._is_held))
         if not definition.started:
             new = replace(new, since=0)
+        unseen = (one for one in new.interrupted if self._shared.warning(job, one).id not in definition.acknowledged)
+        new = replace(new, interrupted=tuple(unseen))
         if job in self._jobs:
             self._shared.propose(stored, new)
         if trio.current_time() >= self._catch_up_at.get(job, inf):
