@@ -160,7 +160,6 @@ def store(tmp_path, monkeypatch):
     monkeypatch.setattr(cluster_join, "DEFAULT_FILE", str(files.config))
     monkeypatch.setattr(cluster_join, "has_systemd", lambda: True)
     monkeypatch.setattr(host_files, "UNITS", tmp_path / "units")
-    host_files.UNITS.mkdir()
 
     def systemctl(*words):
         # It stops at a template.
@@ -186,6 +185,7 @@ def test_the_new_host_guards_the_units_by_their_real_names(store, tmp_path):
 
 
 def test_a_host_that_cannot_write_its_guards_becomes_no_node(store, tmp_path):
+    host_files.UNITS.mkdir()
     host_files.guard_path("srv.mount").parent.touch()
     with pytest.raises(JoinFailed, match="cannot guard"):
         store(LISTED)

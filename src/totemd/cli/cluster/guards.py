@@ -81,6 +81,8 @@ def install(data: bytes) -> None:
     # The files get the runner's permissions, whatever the shell's umask is.
     umask = os.umask(0o022)
     try:
+        # systemd does not need this directory, so a host on which nothing was ever enabled may lack it.
+        host_files.UNITS.mkdir(parents=True, exist_ok=True)
         for service in services:
             units = [real_names.get(unit, unit) for unit in service.units]
             for unit in filter(_may_have_guard, units):
