@@ -466,3 +466,20 @@ async def test_a_joining_host_does_not_hold_the_instances_that_it_was_told_to_gu
         host_files.install_guard(unit, host_files.guard_text("web", unit, watched=False))
     assert (await family.settle()).keys() == told
     assert family.held() == set()
+
+
+@pytest.mark.parametrize(("instance", "reloads"), [("part@a.service", 1), ("part@by-hand.service", 0)])
+async def test_systemd_is_reloaded_for_an_instance_that_gets_its_own_guard(family, instance, reloads):
+    """For a loaded instance, systemd does not notice the new directory, and says that no reload is needed."""
+
+    async def describe(name, guards):
+        unit = await family.describe(name, guards)
+        if name == instance and not reload.called:
+            unit.files = (str(host_files.guard_path("part@.service")),)
+        return unit
+
+    family.edges += [("part@a.timer", "Triggers", "part@a.service"), ("part@by-hand.service", "PartOf", UNIT)]
+    reload = family.inventory.systemd.reload = AsyncMock()
+    family.inventory.systemd.describe = describe
+    await family.settle()
+    assert reload.call_count == reloads

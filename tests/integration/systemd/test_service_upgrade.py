@@ -57,6 +57,12 @@ def test_an_upgrade_restarts_no_service_in_maintenance_and_the_new_runner_outlas
     for number, service in enumerate(services, 50):
         service.addresses = [f"{IPV4.format(number)}/24", f"{IPV6.format(number)}/64"]
         service.running_on, service.options = (), "--prefer hake --grace 8"
+    # The release has guarded only this job's template.
+    part = f"[Unit]\nPartOf={services[0].listed[0]}\n"
+    timer = "[Timer]\nAccuracySec=1ms\nOnActiveSec=1\n[Install]\nWantedBy=timers.target\n"
+    services[0].files["dump@.service"] = part + "[Service]\nExecStart=sleep infinity\n"
+    services[0].files["dump@.timer"] = part + timer
+    services[0].enabled.append("dump@a.timer")
     workers = [unit for service in services for unit in service.workers]
     with ExitStack() as stack:
         released = require_release(stack, PREVIOUS_RELEASE)
@@ -68,13 +74,17 @@ def test_an_upgrade_restarts_no_service_in_maintenance_and_the_new_runner_outlas
             judge.command("hake", f"totemctl service move {service.name} hake")
         owner = judge.cluster.node("hake")
         first = len(judge.holders.samples()) - 1
-        with crashes.same_processes(owner, workers):
+        judge.cluster.wait("the job", lambda: owner.pids("dump@a.service"))
+        assert "totemd-gate" not in owner.property("dump@a.service", "Requires")
+        with crashes.same_processes(owner, [*workers, "dump@a.service"]):
             judge.command("hake", "totemctl service maintenance on")
             for node in NAMES:
                 judge.cluster.upgrade(node, present)
                 judge.cluster.wait_for_member(node)
             judge.command("hake", "totemctl service maintenance off")
             judge.settle()
+            assert "totemd-gate" in owner.property("dump@a.service", "Requires")
+            assert owner.property("dump@a.timer", "ActiveState") == "active"
             crashes.crash_once(owner, workers, random, judge.watch)
         assert judge.interrupted(first) == []
 

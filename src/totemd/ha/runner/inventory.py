@@ -657,7 +657,19 @@ def _stands_alone(
 
 
 def _is_stale(scopes: Mapping[str, Scope]) -> bool:
+    if any(map(_misses_instance_guard, scopes.values())):
+        return True
     return any(unit.outdated or not _is_guarded(name, unit) for name, unit in _loaded_units(scopes))
+
+
+def _misses_instance_guard(scope: Scope) -> bool:
+    """Return whether systemd still uses a template's guard for an instance with its own. It reports no such change."""
+    sharing = {
+        name
+        for name, member in scope.members.items()
+        if not member.unit.is_template and str(host_files.guard_path(template_of(name))) in member.unit.files
+    }
+    return bool(sharing and sharing - scope.passing_instances())
 
 
 def _loaded_units(scopes: Mapping[str, Scope]) -> Iterator[tuple[str, Unit]]:
