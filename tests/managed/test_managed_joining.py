@@ -650,9 +650,12 @@ def test_a_ticket_that_is_revoked_while_the_guards_are_read_gets_no_keys_and_no_
     sponsor.receive(report_of(2))
     assert world.carry(sponsor, "join") == [ReadGuards()]
     world.tickets.revoke(ticket.ident, NOW)
-    [answer] = [action.message for action in sponsor.guards_read(b"") if isinstance(action, Send)]
-    assert isinstance(answer, Refused)
-    assert answer.code == "revoked"
+    answer, *rest = sponsor.guards_read(b"")
+    assert isinstance(answer, Send)
+    assert isinstance(answer.message, Refused)
+    assert answer.message.code == "revoked"
+    # Only the end of the connection takes the host out of the nodelist, and that must not be up to the host.
+    assert rest == [Close()]
     assert sponsor.disconnected() == [Propose("abort-join")]
     world.carry(sponsor, "abort-join")
     assert [node.nodeid for node in world.configuration.nodes] == [1]
