@@ -58,7 +58,24 @@ def test_a_script_counts_and_the_name_of_another_payload_does_not_cover_it(host)
     assert watch.Preview(scope_with(*units), [PayloadName.parse("docker:web")]).unnamed.keys() == {UNIT, SECOND}
 
 
-@pytest.mark.parametrize("command", ["nerdctl exec web reload", "lxc list", "systemd-run app", "mypct start"])
+@pytest.mark.parametrize("wrapper", ["machinectl shell app@.host", "podman unshare"])
+def test_a_start_counts_inside_another_command(host, wrapper):  # noqa: F811
+    described = host.manage(unit_of(f"{wrapper} /usr/bin/lxc start web")).describe(ManagedUnit(UNIT))
+    assert described.engine_use.startswith("uses lxc,")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "nerdctl exec web reload",
+        "lxc list",
+        "systemd-run app",
+        "mypct start",
+        "machinectl -q shell app@.host /usr/bin/systemctl --user start app",
+        "lxc exec web -- apachectl start",
+        "incus snapshot create web",
+    ],
+)
 def test_a_command_that_starts_no_container_or_guest_does_not_count(host, command):  # noqa: F811
     assert not examine(host.manage(unit_of(command)))
 

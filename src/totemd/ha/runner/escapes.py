@@ -46,8 +46,10 @@ _HANDS_OVER: Final = re.compile(
     rf"""|(systemctl){_WORDS}start +(?:--\S+ +)*\w"""
     rf"""|(systemd-nspawn) (?!{_LATER}--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
 )
-_OTHER_ENGINES: Final = ("nerdctl", "ctr", "lxc", "lxc-start", "incus", "machinectl", "qm", "pct", "xl")
+_OTHER_ENGINE: Final = re.compile(rf"{_COMMAND}(nerdctl|ctr|lxc|lxc-start|incus|machinectl|qm|pct|xl) ")
 """The programs in `_HANDS_OVER` whose containers and guests can have an autostart, but no guard."""
+_STARTS_NO_GUEST: Final = frozenset(("exec", "shell", "snapshot"))
+"""Their subcommands after which "start" or "create" is about something else."""
 _NO_DISK: Final = (
     r" (?:--r?bind|-[BR]|--move|--make-\w+|(?:-o|--options)[ =]*(?:\S*,)?(?:r?bind|remount)"
     rf"|(?:-t|--types)[ =]*(?:{'|'.join(UNSHARED_TYPES)}))\b"
@@ -92,8 +94,15 @@ def _read(unit: Unit) -> tuple[str, bool]:
 
 def _note_engines(unit: Unit, lines: Collection[str]) -> None:
     unit.engine_lines = tuple(line for line in lines if re.search("docker|podman|virsh", line))
-    starts = (call for line in lines for call in _HANDS_OVER.finditer(line) if not call[0].endswith(" exec"))
-    unit.other_engine = next((name for call in starts for name in call.groups() if name in _OTHER_ENGINES), "")
+    unit.other_engine = next((name for line in lines for name in _other_engines(line)), "")
+
+
+def _other_engines(line: str) -> Iterator[str]:
+    # Each mention is matched by itself, because one command may be an argument of another.
+    for program in _OTHER_ENGINE.finditer(line):
+        call = _HANDS_OVER.match(line, program.start())
+        if call and _STARTS_NO_GUEST.isdisjoint(call[0].split()):
+            yield program[1]
 
 
 def takes_disk(line: str) -> bool:
