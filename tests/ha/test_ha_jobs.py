@@ -665,6 +665,29 @@ async def test_a_service_that_is_added_again_has_no_failure_and_catches_up_only_
 
 
 @pytest.mark.trio
+@pytest.mark.parametrize("listed", ["a.timer", "app.service"])
+async def test_a_rename_keeps_an_interrupted_run_even_if_the_timer_is_not_listed(cluster, autojump_clock, listed):
+    async with cluster() as (world, one, two):
+        definition = encode(replace(world.definition, resources=Resources((listed,))))
+        world.put(f"{DEFINITIONS}/web", definition, 1)
+        await until(22)
+        await one.release()
+        await until(26)
+        before = world.stored.jobs
+        assert all(record.interrupted for record in before)
+        del world.files[f"{DEFINITIONS}/web"]
+        world.put(f"{DEFINITIONS}/www", definition, 0)
+        await until(30)
+        two.read()
+        await until(35)
+        assert world.stored.jobs == before
+        del world.files[f"{DEFINITIONS}/www"]
+        two.read()
+        await until(39)
+        assert [record.is_retired for record in world.stored.jobs] == [True, True]
+
+
+@pytest.mark.trio
 async def test_stamps_pass_to_and_from_the_previous_release(cluster, autojump_clock):
     async with cluster(is_upgraded=False, persistent=NAMES) as (world, one, two):
         await until(26)

@@ -115,6 +115,8 @@ class SharedJobs:
         self._stamps: dict[str, Stamp] = {}
         self._version = 0
         self._services: set[str] = set()
+        self._listed: dict[str, Sequence[str]] = {}
+        """By service that has records, the units in its last definition that this runner has seen."""
         self._must_retire = False
         """Whether a service that is added again would find the runs of a removed one."""
         self._due = trio.Event()
@@ -129,8 +131,7 @@ class SharedJobs:
         """Take the services' files. They are read again between a claim and the start."""
         prefix = f"{DEFINITIONS}/"
         self._services = {path.removeprefix(prefix) for path in snapshot.versions if path.startswith(prefix)}
-        # A renamed service takes its jobs' records along.
-        self._services |= {stamp.service for stamp in snapshot.jobs.stamps if snapshot.user_of(stamp.timer)}
+        self._services |= self._renamed(snapshot)
         self._must_retire = any(not (one.is_retired or one.service in self._services) for one in snapshot.jobs.jobs)
         if self._must_retire:
             self._due.set()
@@ -149,6 +150,16 @@ class SharedJobs:
         self._records = {one.job: one for one in snapshot.jobs.jobs}
         self._stamps = {one.timer: one for one in snapshot.jobs.stamps}
         self._notify(one.service for one in changed)
+
+    def _renamed(self, snapshot: Snapshot) -> set[str]:
+        """Return the names on the records whose units are still listed. A renamed service takes its records along."""
+        listed = {one.service: self._listed.get(one.service, ()) for one in snapshot.jobs.jobs if not one.is_retired}
+        for name in listed.keys() & snapshot.definitions.keys():
+            listed[name] = snapshot.definitions[name].resources.units
+        self._listed = listed
+        by_timer = {stamp.service for stamp in snapshot.jobs.stamps if snapshot.user_of(stamp.timer)}
+        # A timer may be only a part of a listed unit.
+        return by_timer | {name for name, units in listed.items() if any(map(snapshot.user_of, units))}
 
     def _notify(self, services: Iterable[str]) -> None:
         self._due.set()
