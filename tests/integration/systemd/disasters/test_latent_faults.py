@@ -164,7 +164,7 @@ def test_a_host_without_space_is_not_ready_until_it_has_space_again(make_site):
     guards = "/etc/systemd/system/app.service.d"
     site.shell("n2", "mkdir /tmp/full; mount -t tmpfs -o size=4k full /tmp/full; echo >/tmp/full/big")
     site.shell("n2", f"mount --bind /tmp/full {guards}")
-    expect(n2="unit")
+    expect(n2="no-guard")
     site.shell("n2", "mount -o remount,size=1m /tmp/full")
     expect()
     assert (service()["state"], service()["token"]) == ("running", before["token"])
