@@ -14,6 +14,7 @@ from totemd_lab.requirements import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 
+UNFENCED = f"unfenced:{UNIT}"
 TEXT = f"""\
 StateDirectory=/srv/guests
 qemu-system-x86_64 -machine q35 -cpu max -accel tcg {guest.memory_option(64)} -nodefaults -display none {MONITOR}
@@ -73,7 +74,7 @@ def test_edits_and_another_cd_move_live_and_a_hot_plug_is_announced(site):
     assert "two.iso" in site.monitor(node, "info block")
 
     site.shell(node, f"cat >{DEFINITION}", f"{TEXT} -name changed")
-    site.wait("only the edit is left", lambda: set(conditions(site)) == {"pending-edit"}, 60)
+    site.wait("only the edit is left", lambda: set(conditions(site)) == {UNFENCED, "pending-edit"}, 60)
     site.monitor(node, "device_add usb-tablet")
     site.wait("the hot-plug is announced", lambda: "not-live:vm1" in conditions(site))
     assert "boot it cold" in site.shell(node, "! totemctl health")
@@ -81,7 +82,7 @@ def test_edits_and_another_cd_move_live_and_a_hot_plug_is_announced(site):
     site.shell(node, "totemctl service restart vm1")
     node, _ = site.counts_on(*NAMES)
     assert "changed" in site.monitor(node, "info name")
-    site.wait("nothing is left", lambda: not conditions(site))
+    site.wait("the edit has gone too", lambda: set(conditions(site)) == {UNFENCED})
 
 
 def test_a_firewall_boots_a_guest_without_a_state_directory_only_on_request(site):
