@@ -66,7 +66,9 @@ def set_up(cluster):
     install, *recipe = steps(ROOT / "docs/storage.md", "Power fencing")
     assert install.command.endswith("fence-agents ipmitool")
     cluster.type(recipe)
-    assert "no automatic takeover from a node without a fence device" in cluster.shell("hake", ADD)
+    (warning,) = (line for line in cluster.shell("hake", ADD).splitlines() if "[unfenced:srv.mount]" in line)
+    assert "warning: on hake: " in warning
+    assert "give each node a fence device" in warning
     for text, words in (
         ("fence_lab\nstatus_file=/run/missing", "is off while it runs"),
         ("fence_lab\nstatus_fil=x", "did you mean status_file"),
