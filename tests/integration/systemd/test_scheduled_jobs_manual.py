@@ -321,6 +321,12 @@ def test_instances_of_a_template_that_is_part_of_the_service_run_once_and_stay_b
     site.shell("tope", "rm /etc/systemd/system/*.d/zz-totemd-hold.app.conf; systemctl restart timers.target")
     assert site.node("tope").property("backup@a.timer", "ActiveState") == "active"
 
+    # The next service with app.service would find these parts, and start where they are active.
+    for host in site.nodes:
+        host.must("systemctl", "disable", "--now", "backup@a.timer")
+        host.must("systemctl", "stop", "backup@a.service", "dump@a.service")
+        host.must("rm", *(f"/etc/systemd/system/{name}" for name in {*INSTANCES, "backup@.timer"}))
+
 
 def test_neither_a_new_runner_nor_a_service_that_is_added_again_repeats_anything(site):
     moment = time.strftime("%F %T UTC", time.gmtime(time.time() - 60))
