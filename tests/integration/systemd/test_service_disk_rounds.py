@@ -5,6 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from totemd_lab.builds import snapshot
+from totemd_lab.failover import jobs
 from totemd_lab.failover.storage.rounds import draw, play
 from totemd_lab.failover.storage.servers import SERVERS
 from totemd_lab.failover.storage.steps import STEPS
@@ -16,7 +17,9 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900), p
 @pytest.mark.parametrize("server", SERVERS)
 def test_four_seeds_give_each_server_all_events_and_users(server):
     events = [event for drawn in map(draw, range(4)) if drawn.server == server for event in drawn.events]
-    assert {event.name for event in events} == set(STEPS)
+    names = {event.name for event in events}
+    assert names.difference(jobs.EVENTS) == set(STEPS)
+    assert len(names.intersection(jobs.EVENTS)) == 2
     assert {user for event in events for user in event.users} == set(USERS)
 
 
