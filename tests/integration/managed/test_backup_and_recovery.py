@@ -17,6 +17,7 @@ from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 from totemd.ha.storage.drbd.core import RESTORED, Record
 from totemd.ha.storage.drbd.ledger import DIRECTORY
+from totemd.record import replace
 from totemd_lab.loopback import settled, ticket, wait_writable
 from totemd_lab.waiting import wait_for
 
@@ -234,6 +235,12 @@ def test_a_backup_beyond_the_limits_and_a_quota_is_restored(site, tmp_path):
     files = site.files(new)
     new.run(*restore, status=3)
     assert not (new.state / "restoring").exists()
+    # The new store gives the definition a revision of its own, for which the nodes must report their guards.
+    *metadata, data = tree[f"{DEFINITIONS}/data"]
+    saved = decode(Definition, data)
+    revision = decode(Definition, files.get(f"{DEFINITIONS}/data").data).revision
+    assert revision > saved.revision
+    tree[f"{DEFINITIONS}/data"] = (*metadata, encode(replace(saved, revision=revision, guards_since=revision)))
     assert tree.items() <= tree_of(files).items()
     files.set_limits(total_bytes=2**23)
     files.put("/zoo/0", b"")
