@@ -183,6 +183,11 @@ def test_an_upgrade_restarts_nothing_and_loses_nothing(packages, build_release, 
         complete = re.escape(f"cluster version {CURRENT}") + "$"
         site.wait_for_output("hake", printed("After the last node", "totemctl cluster status"), complete)
         status = printed("After the last node", "totemctl service status NAME")
+        # The guest has no fencing, so it has lost its takeover until that risk is accepted.
+        risk = "unfenced:ha-qemu@vm1.service"
+        site.wait_for_output("ling", "totemctl health --json", re.escape(risk))
+        site.wait_for_output("ling", status.replace("NAME", "vm1"), r"^ *Takeover: +not automatic")
+        site.shell("ling", f"totemctl service acknowledge vm1 {risk}")
         for service in PROGRAMS:
             site.wait_for_output("ling", status.replace("NAME", service), r"^ *Takeover: +automatic")
         site.wait_for_output("ling", status.replace("NAME", "shop"), r"Payloads?:.*shop")
