@@ -419,7 +419,9 @@ def test_the_counter_never_restarts_in_moves_with_broken_targets_and_second_move
     older_qemu(site)
     for name in NAMES:
         site.shell(name, "truncate -s 64k /opt/cd.iso")
-    node, boot = site.redefine("-drive file=/opt/cd.iso,format=raw,media=cdrom", "" if is_live else SAVED)
+    # With SAVED, a standby's trial only parses the options, and would not find these faults.
+    saved = "-chardev null,id=unused -set chardev.unused.mux=off"
+    node, boot = site.redefine("-drive file=/opt/cd.iso,format=raw,media=cdrom", "" if is_live else saved)
     for number, trouble in enumerate(moves, 1):
         target = rng.choice(others(node))
         print(f"move {number} from {node} to {target}: {trouble or 'plain'}")
