@@ -366,12 +366,7 @@ def older_qemu(site):
 # The damage, its repair, and what a move then says.
 BREAKAGES = {
     "bridge": ("ip link delete br0", "ip link add br0 up type bridge", "cannot move .*bridge"),
-    # The owner refuses a live move. The command itself refuses to save a guest for a node with other images.
-    "CD image": (
-        "mv /opt/cd.iso /opt/away",
-        "mv /opt/away /opt/cd.iso",
-        "(cannot move|nothing was changed: vm1 cannot yet move) .*/opt/cd.iso",
-    ),
+    "CD image": ("mv /opt/cd.iso /opt/away", "mv /opt/away /opt/cd.iso", "cannot move .*/opt/cd.iso"),
     "older QEMU": (
         f"cp /srv/guests/qemu-system-old {QEMU}-old; ln -s {QEMU}-old {WRAPPER}",
         f"rm {WRAPPER}",
