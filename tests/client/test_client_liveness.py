@@ -1,4 +1,4 @@
-"""A reconnecting client reports a frozen daemon as loss of quorum."""
+"""A client reports a frozen daemon as loss of quorum."""
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -80,8 +80,9 @@ def test_keepalives_do_not_pile_up_and_end_with_the_subscription():
     assert (tracker.received[-1], tracker.protocol.silence_timeout_s) == (b"", None)
 
 
+@pytest.mark.parametrize("reconnect", [False, True])
 @pytest.mark.parametrize("kind", ["blocking", "trio", "asyncio"])
-def test_silence_suspends_quorum_until_the_next_keepalive(kind, tmp_path, monkeypatch):
+def test_silence_suspends_quorum_until_the_next_keepalive(kind, reconnect, tmp_path, monkeypatch):
     hello, reply = Tracker(keepalive=False).received
     monkeypatch.chdir(tmp_path)
     states, accepted = [], []
@@ -104,13 +105,13 @@ def test_silence_suspends_quorum_until_the_next_keepalive(kind, tmp_path, monkey
                 accepted[0].sendall(keepalive(600))
 
     def follow_blocking():
-        with blocking.connect("socket", reconnect=True) as client, client.track() as events:
+        with blocking.connect("socket", reconnect=reconnect) as client, client.track() as events:
             for _ in range(4):
                 note(events.next_event(30))
 
     async def follow():
         with anyio.fail_after(60):
-            async with open_client("socket", reconnect=True) as client, client.track() as events:
+            async with open_client("socket", reconnect=reconnect) as client, client.track() as events:
                 for _ in range(4):
                     note(await events.next_event())
 

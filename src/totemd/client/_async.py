@@ -418,9 +418,7 @@ class BaseClient:
                 raise inherited()
             delay_s = min(2 * delay_s, RECONNECT_DELAY_MAX_S)
             try:
-                connection = await open_connection(
-                    os.fspath(self._path), self._name, self._backlog, self._server, keepalive=self._reconnect
-                )
+                connection = await open_connection(os.fspath(self._path), self._name, self._backlog, self._server)
                 break
             except CannotConnect:
                 pass
@@ -583,7 +581,7 @@ async def open_client(
     call after the loss raises ConnectionLost.
 
     A reconnecting client reports the loss of its connection at once to each `track` subscription, as an inquorate
-    QuorumStatus without nodes. It reports a frozen daemon in the same way after a timeout, and delivers the real
+    QuorumStatus without nodes. Every client reports a frozen daemon in that way after a timeout, and delivers the real
     state when the daemon resumes.
     """
     async with connected(Client(address(path), name, reconnect=reconnect)) as client:
@@ -593,9 +591,7 @@ async def open_client(
 @asynccontextmanager
 async def connected(client: C) -> AsyncIterator[C]:
     """Connect the client, and run its socket IO in a background task until the `async with` block ends."""
-    connection = await open_connection(
-        os.fspath(client._path), client._name, client._backlog, client._server, keepalive=client._reconnect
-    )
+    connection = await open_connection(os.fspath(client._path), client._name, client._backlog, client._server)
     client.welcome = connection.welcome
     client._set_connection(connection)
     async with in_background(lambda: client._run(connection)):

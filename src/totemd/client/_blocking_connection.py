@@ -181,6 +181,7 @@ class BlockingConnection(Closing):
         self._queued_bytes = 0
         self._arrived = 0
         """The number of events that this client has received, over all its subscriptions."""
+        self._received_at = 0.0
         self._ready = False
         self._refused: Refused | None = None
         """The error with which the daemon rejected a multicast whose sender did not wait for a reply, or None.
@@ -492,7 +493,23 @@ class BlockingConnection(Closing):
             raise
 
     def _receive(self, timeout_s: float | None, *, shares: bool = False) -> bool:
-        """Read from the socket once, waiting up to `timeout_s`. Return whether any data arrived."""
+        """Read from the socket once, waiting up to `timeout_s`. Return whether any data arrived.
+
+        If the daemon has been silent for too long, report loss of quorum to the `track` subscriptions.
+        """
+        silence_s = self._protocol.silence_timeout_s
+        left_s = None if silence_s is None else max(0.0, self._received_at + silence_s - time.monotonic())
+        waits_to_limit = left_s is not None and (timeout_s is None or left_s <= timeout_s)
+        if self._read_socket(left_s if waits_to_limit else timeout_s, shares=shares):
+            self._received_at = time.monotonic()
+            return True
+        # Judge only by a read that began after the deadline, because this process may have been stalled itself.
+        if left_s == 0.0 and self._failure is None:
+            for event in self._protocol.events_at_silence():
+                self._dispatch(event)
+        return False
+
+    def _read_socket(self, timeout_s: float | None, *, shares: bool) -> bool:
         protocol, poll = self._protocol, select.poll()
         if self._failure is not None:
             return False

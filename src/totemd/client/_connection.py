@@ -320,14 +320,11 @@ class Connection:
         self._stream.close()
 
 
-async def open_connection(
-    path: str, name: str, backlog: Backlog, end: ServerInfo = TOTEMD, *, keepalive: bool = False
-) -> Connection:
+async def open_connection(path: str, name: str, backlog: Backlog, end: ServerInfo = TOTEMD) -> Connection:
     """Connect to the server's Unix socket at `path`, and perform the protocol handshake.
 
     `name` identifies this client, and `end` says whether the server is totemd or totemd-files. `backlog` is the counter
-    object that tracks the size of unread events, for flow control. With `keepalive`, quorum subscriptions request
-    periodic messages in order to detect a frozen daemon.
+    object that tracks the size of unread events, for flow control.
 
     Raises CannotConnect if the connection fails, and ProtocolError if the server's reply is invalid. Raises Refused
     (code "access") if the user lacks permission.
@@ -335,7 +332,7 @@ async def open_connection(
     try:
         with anyio.fail_after(HELLO_TIMEOUT_S):
             stream = await open_stream(path, end.buffer_bytes)
-            protocol = ClientProtocol(name, end, keepalive=keepalive)
+            protocol = ClientProtocol(name, end, keepalive=True)
             try:
                 welcome = await _hello(stream, protocol)
             except BaseException:

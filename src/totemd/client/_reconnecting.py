@@ -29,7 +29,6 @@ class ReconnectingConnection(BlockingConnection):
 
     _delay_s = DELAY_MIN_S
     _next_attempt = 0.0
-    _received_at = 0.0
     _lost: TotemdClientError | None = None
     """The error that ended the previous connection. Reset to None once the client has reconnected and resubscribed."""
     _reconnect_error: TotemdClientError | None = None
@@ -58,20 +57,6 @@ class ReconnectingConnection(BlockingConnection):
                 self._wait(lambda: True, 0.0)
         if self._protocol.is_closing:
             self._fail(self._protocol.ended())
-
-    def _receive(self, timeout_s: float | None, *, shares: bool = False) -> bool:
-        """Read from the socket once. Report loss of quorum if the daemon has been silent for too long."""
-        silence_s = self._protocol.silence_timeout_s
-        left_s = None if silence_s is None else _remaining_s(self._received_at + silence_s)
-        waits_to_limit = left_s is not None and (timeout_s is None or left_s <= timeout_s)
-        if super()._receive(left_s if waits_to_limit else timeout_s, shares=shares):
-            self._received_at = time.monotonic()
-            return True
-        # Judge only by a read that began after the deadline, because this process may have been stalled itself.
-        if left_s == 0.0 and self._failure is None:
-            for event in self._protocol.events_at_silence():
-                self._dispatch(event)
-        return False
 
     def _fail(self, error: TotemdClientError) -> TotemdClientError:
         if self._failure is None:

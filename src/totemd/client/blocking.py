@@ -73,14 +73,13 @@ def connect(
     executed. Later requests wait up to `timeout_s` for the daemon and then raise CannotConnect.
 
     A reconnecting client reports the loss of its connection at once to each `track` subscription, as an inquorate
-    QuorumStatus without nodes. It reports a frozen daemon in the same way after a timeout, and delivers the real
+    QuorumStatus without nodes. Every client reports a frozen daemon in that way after a timeout, and delivers the real
     state when the daemon resumes.
 
     Raises CannotConnect, ProtocolError or Refused ("access").
     """
-    if reconnect:
-        return connected(_ReconnectingClient, path, ClientProtocol(name, keepalive=True), timeout_s)
-    return connected(BlockingClient, path, ClientProtocol(name), timeout_s)
+    kind = _ReconnectingClient if reconnect else BlockingClient
+    return connected(kind, path, ClientProtocol(name, keepalive=True), timeout_s)
 
 
 class BlockingGroup(Subscription[Delivered | MembersChanged]):
@@ -245,8 +244,8 @@ class BlockingClient(BlockingConnection):
         """Return a descriptor for `select` or `selectors` that is readable when data has arrived.
 
         The descriptor never changes. Before each wait, drain the queued events by calling `next_event(timeout_s=0)`
-        until it returns None. The descriptor is not readable while a reconnecting client is disconnected or its daemon
-        is frozen, so wait with a timeout of a few seconds and then call `next_event` again.
+        until it returns None. The descriptor is not readable while the daemon is frozen or a reconnecting client is
+        disconnected, so wait with a timeout of a few seconds and then call `next_event` again.
         """
         with self._turn:
             if self._poll is None:
