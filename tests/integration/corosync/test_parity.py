@@ -1,5 +1,7 @@
 """Short rounds of `python -m totemd_lab.parity`, which compares what clients see on corosync and on totemd."""
 
+from dataclasses import replace
+
 import pytest
 
 from totemd_lab.loads import compile_client
@@ -16,6 +18,7 @@ STEPS = (
     Outage(((1,), (2, 3, 4, 5)), 5.0, 0.5),
 )
 PLAN = Round(0, "knet", 1500, (1, 2, 1, 4, 4), STEPS)
+MANAGED_PLAN = replace(PLAN, transport="udp", managed=True)
 
 
 @pytest.fixture(scope="module")
@@ -23,9 +26,10 @@ def client(tmp_path_factory):
     return compile_client(SOURCE, tmp_path_factory.mktemp("client"), "-lquorum")
 
 
-def test_clients_see_a_split_a_crash_and_a_raised_timeout_as_with_corosync(client, tmp_path):
-    reference = play(PLAN, "C", tmp_path / "corosync", Setup(client))
+@pytest.mark.parametrize("plan", [PLAN, MANAGED_PLAN], ids=["by hand", "managed"])
+def test_clients_see_a_split_a_crash_and_a_raised_timeout_as_with_corosync(client, tmp_path, plan):
+    reference = play(plan, "C", tmp_path / "corosync", Setup(client))
     assert judge(reference) == []
-    record = play(PLAN, "T", tmp_path / "totemd", Setup(client))
+    record = play(plan, "T", tmp_path / "totemd", Setup(client))
     assert judge(record, reference) == []
     assert len(record.played) == len(STEPS)

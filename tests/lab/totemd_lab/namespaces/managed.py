@@ -33,7 +33,7 @@ def enrol(nodes: Sequence[TotemdNode], settings: RingSettings) -> None:
         _start(node)
 
 
-def write_managed(nodes: Sequence[NamespaceNode], settings: RingSettings) -> None:
+def write_managed(nodes: Sequence[NamespaceNode], settings: RingSettings, transport: str = "udp") -> None:
     """Write the configuration, key and identities of a complete managed cluster. Nothing is started.
 
     This uses the functions behind `create` and `join`, but saves the seconds that each join takes. The configuration
@@ -53,7 +53,12 @@ def write_managed(nodes: Sequence[NamespaceNode], settings: RingSettings) -> Non
             ListedNode(node.nodeid, member.name, member.address, identity.uuid, identity.public_key, 1, links=links)
         )
     text = new_cluster(
-        name="lab", cluster_id=os.urandom(16), node=listed[0], token_ms=settings.token_ms, keyfile=KEYFILE
+        name="lab",
+        cluster_id=os.urandom(16),
+        node=listed[0],
+        transport=transport,
+        token_ms=settings.token_ms,
+        keyfile=KEYFILE,
     )
     for other in listed[1:]:
         text = add_node(text, other)

@@ -37,6 +37,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, help="start rounds and steps for this long (default: one round)")
     parser.add_argument("--seed", type=int, default=0, help="the first round's seed (default: %(default)s)")
     parser.add_argument("--release", metavar="COMMIT", help="run this commit, as plain Python, not the work tree")
+    parser.add_argument("--managed", action="store_true", help="run totemd as a managed cluster")
     parser.add_argument("--episode", nargs="+", default=[], choices=EPISODES, help="play these in every round")
     parser.add_argument("--totem", nargs="+", default=[], metavar="KEY=VALUE", help="add these to both files")
     parser.add_argument("--clusters", type=int, default=8, help="how many run at a time (default: %(default)s)")
@@ -116,7 +117,7 @@ def _run(options: argparse.Namespace, setup: Setup, directory: Path) -> Tally:
             busy = [future for plays in running.values() for future in plays.values() if not future.done()]
             has_room = len(busy) < options.clusters and time.monotonic() < setup.deadline
             if has_room and (seed := next(seeds, None)) is not None:
-                plan = draw_round(seed, options.episode)
+                plan = draw_round(seed, options.episode, managed=options.managed)
                 running[plan] = {
                     name: pool.submit(play, plan, kind, directory / str(seed) / name, setup)
                     for name, kind in KINDS.items()

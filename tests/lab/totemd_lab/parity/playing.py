@@ -11,9 +11,10 @@ from signal import SIGUSR1
 from totemd_lab import faults, tools, upstream
 from totemd_lab.configuration import RingSettings, write_key
 from totemd_lab.namespaces import NamespaceCluster
+from totemd_lab.namespaces.managed import write_managed
 from totemd_lab.parity.records import Client, Played, Record
 from totemd_lab.parity.rules import RETURN_S
-from totemd_lab.parity.schedule import COEFFICIENT_MS, Outage, Reload, Restart, Round, Stall, Step
+from totemd_lab.parity.schedule import COEFFICIENT_MS, DEFAULT_TOKEN_MS, Outage, Reload, Restart, Round, Stall, Step
 from totemd_lab.places import PYTHON, LabError, Process
 
 SOURCE = Path(__file__).with_name("writers.c")
@@ -52,7 +53,12 @@ class _Player:
         self._record = Record(plan, {node: Client() for node in sorted(plan.nodes)})
         self._keyfile = write_key(lab.directory / "authkey")
         self._version = 0
-        self._configure(plan.token_ms)
+        self._timeout_s = plan.timeout_s(plan.token_ms)
+        self._is_managed = plan.managed and bool(lab.totemds)
+        if self._is_managed:
+            self._configure_managed()
+        else:
+            self._configure(plan.token_ms)
         for daemon in lab.totemds:
             daemon.python = setup.python
         self._programs = []
@@ -83,7 +89,6 @@ class _Player:
     def _configure(self, token_ms: int | None) -> None:
         """Write the next version of the files, as Proxmox does."""
         self._version += 1
-        self._timeout_s = self._plan.timeout_s(token_ms)
         totem = {"config_version": str(self._version), "ip_version": "ipv4-6"}
         link = {}
         if self._plan.transport == "knet":
@@ -96,12 +101,32 @@ class _Player:
         for node in self._lab.nodes:
             self._lab.configure(node, settings)
 
+    def _configure_managed(self) -> None:
+        """Write the files of a managed cluster, with the timing that corosync's file has by default."""
+        settings = RingSettings(
+            token_ms=self._plan.token_ms or DEFAULT_TOKEN_MS,
+            token_coefficient_ms=COEFFICIENT_MS,
+            totem={"quarantine_wait": "0"} | self._setup.totem,
+        )
+        write_managed(self._lab.nodes, settings, self._plan.transport)
+
+    def _reload(self, step: Reload) -> None:
+        self._timeout_s = self._plan.timeout_s(step.token_ms)
+        if self._is_managed:
+            token_ms = step.token_ms or DEFAULT_TOKEN_MS
+            node = self._lab.totemds[step.node - 1]
+            done = node.ctl("cluster", "config", "set", "totem.token", str(token_ms), check=None)
+            if done.returncode:
+                raise LabError(f"{step} has failed: {done.stderr}")
+        else:
+            self._configure(step.token_ms)
+            tools.transcript(self._lab, tools.reload(step.node))
+
     def _play(self, step: Step) -> Played:
         time.sleep(step.rest_s)
         begun = time.monotonic()
         if isinstance(step, Reload):
-            self._configure(step.token_ms)
-            tools.transcript(self._lab, tools.reload(step.node))
+            self._reload(step)
         else:
             with self._fault(step):
                 time.sleep(step.seconds)

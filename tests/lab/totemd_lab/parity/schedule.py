@@ -86,6 +86,8 @@ class Round:
     steps: tuple[Step, ...] = ()
     fixed_pings: bool = False
     """The file sets knet's timers. Where they follow the token, lowering it takes all of corosync's links down."""
+    managed: bool = False
+    """totemd's nodes are a managed cluster."""
 
     @property
     def nodes(self) -> Nodes:
@@ -99,7 +101,8 @@ class Round:
         return ((token_ms or DEFAULT_TOKEN_MS) + (len(self.writers) - 2) * COEFFICIENT_MS) / 1000
 
     def __str__(self) -> str:
-        return f"seed {self.seed}: {self.transport}, token {self.token_ms or 'unset'}, writers {self.writers}"
+        ring = f"{'managed, ' * self.managed}{self.transport}"
+        return f"seed {self.seed}: {ring}, token {self.token_ms or 'unset'}, writers {self.writers}"
 
 
 def exclusion_s(timeout_s: float) -> float:
@@ -191,12 +194,15 @@ EPISODES: dict[str, tuple[int, Callable[[Random, Round], list[Step]]]] = {
 """Each kind of episode, with its weight."""
 
 
-def draw_round(seed: int, episodes: Sequence[str] = ()) -> Round:
+def draw_round(seed: int, episodes: Sequence[str] = (), *, managed: bool = False) -> Round:
     """Return the seed's round. It has the named episodes, or else random ones."""
     random = Random(seed)
     writers = tuple(random.randint(1, 4) for _ in range(random.choice((3, 4, 5, 5, 6))))
     transport = random.choice(("knet", "knet", "knet", "udpu", "udp"))
-    plan = Round(seed, transport, random.choice((None, 1500, 1500, 2000)), writers)
+    if managed and transport == "knet":
+        # A managed cluster cannot use knet.
+        transport = "udp"
+    plan = Round(seed, transport, random.choice((None, 1500, 1500, 2000)), writers, managed=managed)
     weights = [weight for weight, _ in EPISODES.values()]
     names = episodes or random.choices(list(EPISODES), weights, k=EPISODES_PER_ROUND)
     if "raising" in names:
