@@ -212,6 +212,28 @@ def test_adoption_can_be_undone(lab: LoopbackCluster) -> None:
     assert not any(host.key.exists() for host in nodes)
 
 
+def test_adoption_is_refused_while_pmxcfs_is_in_a_group_on_any_node(lab: LoopbackCluster) -> None:
+    hake, ling, tope = nodes = ring_by_hand(lab, "udpu")
+    before = [host.config.read_bytes() for host in nodes]
+    first = Asked(hake)
+    others = [begin(host, first.code) for host in (ling, tope)]
+    first.wait_question()
+    group = b"pve_dcdb_v1\0"
+    with blocking.connect(tope.socket) as pmxcfs, pmxcfs.join(group), blocking.connect(hake.socket) as client:
+        wait_for("its join is known", lambda: client.cpg_members(group), 10)
+        first.answer("y\n")
+        assert "pmxcfs runs on tope" in end(first.process, 1)["error"]
+        assert ["cancelled the adoption" in end(process, 1)["error"] for process in others] == [True, True]
+        error = end(begin(ling, "--yes"), 1)["error"]
+        assert "pmxcfs runs on tope" in error
+        assert "disable --now pve-cluster" in error
+    assert [host.config.read_bytes() for host in nodes] == before
+    assert not any((host.state / "adoption").exists() for host in nodes)
+    code_from(again := begin(hake, "--yes"))
+    again.kill()
+    again.communicate()
+
+
 def test_a_rejected_adoption_changes_nothing(lab: LoopbackCluster) -> None:
     hake, ling, tope = nodes = ring_by_hand(lab, "udpu")
     before = [host.config.read_bytes() for host in nodes]

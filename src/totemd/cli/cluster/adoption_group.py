@@ -237,6 +237,8 @@ class AdoptionLeader(_Participant):
         while (event := self.group.next_event(SETTLE_S)) is not None:
             self._handle_event(event)
         if self._leader.offer is not None and self._leader.complete:
+            # It may have started while this command waited.
+            self.machine.check_no_pmxcfs()
             # Set this before sending: if the command is interrupted from now on, the others may have the order.
             self._begun = True
             self.send(Go(self._leader.offer.ident))

@@ -31,6 +31,9 @@ from totemd.seal.keys import KeyRing
 DIFFERENCES: Final = ("nodelist", "options", "transport")
 """The kinds of daemon warning that report a difference in corosync.conf between nodes."""
 
+PMXCFS_GROUPS: Final = (b"pve_dcdb_v1", b"pve_kvstore_v1")
+"""The process groups of Proxmox's pmxcfs. It appends a null byte to each name."""
+
 
 class AdoptedHost:
     """The local node during `totemctl cluster adopt`: its current configuration, and its new UUID and key pair."""
@@ -52,6 +55,8 @@ class AdoptedHost:
         check_pacemaker()
         self.text = read_text(Path(arguments.config))
         self.names = {node.nodeid: printable(node.name or node.address) for node in self.configuration.nodes}
+        self._client = client
+        self.check_no_pmxcfs()
         self.identity = new_identity(os.urandom)
         self.card = Registration(
             name=self.configuration.local.name or default_node_name(),
@@ -66,6 +71,19 @@ class AdoptedHost:
     def name_of(self, nodeid: NodeId) -> str:
         """Return a node's display name."""
         return self.names.get(nodeid, f"node {nodeid}")
+
+    def check_no_pmxcfs(self) -> None:
+        """Raise CommandError if Proxmox's pmxcfs is in a process group on any node."""
+        groups = [info for info in self._client.cpg_groups() if info.group.rstrip(b"\0") in PMXCFS_GROUPS]
+        nodeids = {member.nodeid for info in groups for member in info.members}
+        if nodeids:
+            names = abbreviated(self.name_of(nodeid) for nodeid in sorted(nodeids))
+            raise CommandError(
+                f"cannot convert to a managed cluster: Proxmox's pmxcfs runs on {names}, and would overwrite the "
+                "corosync.conf that totemd manages. Under Proxmox VE, leave the ring as it is, and change "
+                "corosync.conf in /etc/pve. If these hosts no longer need Proxmox VE, first run on each: "
+                "systemctl disable --now pve-cluster"
+            )
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
         """Validate the corosync.conf and keys in `offer`, and save them for later installation.

@@ -255,7 +255,8 @@ def _add_adopt(commands: Commands) -> None:
         f"""\
 All nodes must run the same version of totemd and be in the ring. Nothing changes until all nodes are ready and you
 confirm on the first one. Then all daemons restart at once, and messages pause for 2 to 5 seconds. Pacemaker restarts
-with the daemon, so put Pacemaker in maintenance mode first.
+with the daemon, so put Pacemaker in maintenance mode first. The command refuses while Proxmox's pmxcfs runs on any
+node, because that writes corosync.conf too.
 
 An interrupted conversion cannot cause split brain: converted and unconverted nodes never both have quorum. Complete it
 with --finish on each remaining node, or revert it with --undo on every node.
