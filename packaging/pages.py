@@ -133,9 +133,9 @@ MEANINGS: Final = {
     "grow, and a node whose links work is back within 20 s",
     "totem.direct_token": OWN + "let one member, the [sequencer](concepts.md#the-ring), order the messages, so that "
     "no sender waits for the token; used only if all members support and enable it, and `silence` is not 0. "
-    "In a managed cluster, `auto` means `yes`. Elsewhere it lets the token order while a libcpg client is in a group "
+    "`auto` lets the token order while a libcpg client is in a group "
     "on any node, which [`yes` does not](guarantees.md#messages-of-a-node-that-is-cut-off). "
-    "The cmap shows `auto` as the value that applies to such clients",
+    "The cmap shows `auto` as `no`, which is what applies to such clients",
     "totem.interface.linknumber": "the link that this section configures; must be 0 except with knet",
     "totem.interface.bindnetaddr": "no effect, except for a warning if it does not match this node's address",
     "totem.interface.mcastaddr": "multicast address of the ring",

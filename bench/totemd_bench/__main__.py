@@ -56,8 +56,9 @@ workloads (each is a group of test cases, called cells, which can also be select
 
 tables (a client sleeps on every node; Poisson arrivals, 32 B to 1 kB, two groups):
   --table main    against corosync on knet (aes256, sha256), with default settings: totemd with the same file, where
-                  the token orders (knet), and a managed cluster. The subject sequencer adds `direct_token: yes` to that
-                  file. A p99 needs 2000 messages. --engine before=... adds that build to the first three parts.
+                  the token orders (knet), and a managed cluster with `direct_token: yes`. The subject sequencer adds
+                  that to corosync's file.
+                  A p99 needs 2000 messages. --engine before=... adds that build to the first three parts.
                   Its parts, with their minutes without and with that build:
                     latency     3, 8 and 10 nodes, with delay and loss   12, 19
                     latency-32  32 nodes                                 11, 17

@@ -21,7 +21,8 @@ LEGEND: Final = {
     BASELINE: "knet, encrypted with aes256 and sha256. The token orders.",
     KNET: "totemd with corosync's file: knet, encrypted with aes256 and sha256, and no `direct_token`. "
     "The token orders for libcpg clients.",
-    MANAGED: "totemd as `totemctl cluster create` sets it up: encrypted multicast. The sequencer orders.",
+    MANAGED: "totemd as `totemctl cluster create` sets it up: encrypted multicast. The sequencer orders, "
+    "as for native clients by default: `direct_token: yes` keeps it for libcpg clients.",
     SEQUENCER: "totemd with corosync's file, plus `direct_token: yes`. The sequencer orders.",
     UDP: "totemd with corosync's file: unencrypted udp multicast. The token orders for libcpg clients.",
 }
@@ -57,7 +58,10 @@ def engines(table: str, subjects: Sequence[str], builds: Sequence[Engine]) -> li
 def _set_up(subject: str, build: Engine) -> Engine:
     if subject == SEQUENCER:
         return replace(build, setup=KNET, direct_token="yes")
-    if subject != MANAGED and build.label == BEFORE:
+    if subject == MANAGED:
+        # The libcpg client stands in for the native ones, so that all columns have the same client.
+        return replace(build, setup=MANAGED, direct_token="yes")
+    if build.label == BEFORE:
         # Up to 0.5.0 the sequencer was the default for libcpg clients too.
         return replace(build, setup=subject, direct_token="no")
     return replace(build, setup=subject)

@@ -86,7 +86,7 @@ def test_the_files_have_the_settings_that_the_report_names(
     assert written["corosync"] == written["knet"] == plain
     assert written["knet:before"] == plain | {"direct_token: no"}
     assert written["sequencer"] == written["sequencer:before"] == plain | {"direct_token: yes"}
-    assert written["managed"] == written["managed:before"] == managed
+    assert written["managed"] == written["managed:before"] == managed | {"direct_token: yes"}
 
 
 def run_of(cell: str, outcomes: Mapping[str, Outcome], began: float = 0.0, words: str = "") -> dict[str, Any]:

@@ -4,12 +4,13 @@ import os
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from totemd_bench import changes
-from totemd_bench.plan import BASELINE, Engine, Options
+from totemd_bench.plan import BASELINE, MANAGED, Engine, Options
 from totemd_bench.stage import Programs, Ring
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE, compile_client
@@ -67,6 +68,9 @@ def form_ring(tmp_path_factory: pytest.TempPathFactory, bench_programs: Programs
             setup: str, nodes: int, *, corosync: bool = False, token_ms: int | None = None, silence_ms: int = 1000
         ) -> Ring:
             engine = Engine(BASELINE, setup=setup) if corosync else Engine(setup, PYTHON, setup=setup)
+            if setup == MANAGED:
+                # The clients use libcpg. The other set-ups test the token, and this one the sequencer.
+                engine = replace(engine, direct_token="yes")
             options = Options(real_time=False, silence_ms=silence_ms, token_ms=token_ms)
             ring = rings.enter_context(Ring(tmp_path_factory.mktemp("lab"), engine, nodes, options, bench_programs))
             changes.form(ring, 30.0 * SLOWNESS)

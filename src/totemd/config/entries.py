@@ -74,19 +74,17 @@ def read_entries(
             entries[f"runtime.config.totem.{key}"] = CmapEntry(CmapType.U32, times[key])
     totem = document.table("totem")
     if "direct_token" in totem.values:
-        entries["totem.direct_token"] = CmapEntry(CmapType.STRING, direct_token_for_libcpg(totem))
+        # Programs of corosync's libraries read the value that applies to them.
+        entries["totem.direct_token"] = CmapEntry(CmapType.STRING, "no" if token_for_libcpg(totem) else "yes")
     cancel = totem.flag("cancel_token_hold_on_retransmit")
     entries["runtime.config.totem.cancel_token_hold_on_retransmit"] = CmapEntry(CmapType.U32, int(cancel))
     entries["runtime.config.totem.block_unlisted_ips"] = CmapEntry(CmapType.U32, int(transport.block_unlisted_ips))
     return entries
 
 
-def direct_token_for_libcpg(totem: Table) -> str:
-    """Return "yes" or "no": the value of totem.direct_token that applies to programs of corosync's libraries."""
-    written = totem.text("direct_token") or "auto"
-    if written != "auto":
-        return written
-    return "yes" if "cluster_id" in totem.values else "no"
+def token_for_libcpg(totem: Table) -> bool:
+    """Return whether the token orders while a libcpg client is in a group. Only a written `yes` prevents that."""
+    return totem.text("direct_token") != "yes"
 
 
 def _from_file(document: Document) -> dict[str, CmapEntry]:

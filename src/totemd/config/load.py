@@ -9,7 +9,7 @@ from typing import Final
 
 from totemd.config import timing
 from totemd.config.document import Document
-from totemd.config.entries import direct_token_for_libcpg, lines_of, read_entries
+from totemd.config.entries import lines_of, read_entries, token_for_libcpg
 from totemd.config.identity import read_cluster_id, read_removed
 from totemd.config.logs import read_logging, read_system
 from totemd.config.model import JOIN_PORT_DEFAULT, Configuration, TimeoutSource, TotemParameters, TransportKind
@@ -173,7 +173,7 @@ def _read_totem(
         silence_s=silence_s,
         silence_source=source,
         written=raw,
-        token_for_libcpg=direct_token_for_libcpg(section) == "no",
+        token_for_libcpg=token_for_libcpg(section),
         quarantine_wait_s=raw.get("quarantine_wait", usual_wait_ms) / 1000,
     )
     return parameters, times

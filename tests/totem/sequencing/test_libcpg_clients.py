@@ -9,11 +9,14 @@ from simulator.history import Delivered, GroupChanged, QuorumChanged
 from simulator.process import Guest
 from totemd.config.model import CmapEntry, CmapType
 from totemd.totem.ordering.token import REPAIR_WAIT_S
+from totemd.totem.sequencing.state import TOKEN
 from totemd.wire.packets import PacketType
 from worlds.detector_world import events, links_of
 from worlds.node_world import World
 
 GROUP = b"of the library"
+MANAGED = (("cluster_id", f"{'5ea':0<32}"), ("crypto_cipher", "none"))
+in_every_ring = pytest.mark.parametrize("totem", [(), MANAGED], ids=["by hand", "managed"])
 
 
 def formed(count, seed=0, *, totem=()):
@@ -55,8 +58,9 @@ def has_sequencer(world):
     return packets_without_token(world) > before
 
 
-def test_the_token_orders_from_the_first_join_to_the_last_leave():
-    world = formed(3)
+@in_every_ring
+def test_the_token_orders_from_the_first_join_to_the_last_leave(totem):
+    world = formed(3, totem=totem)
     first, second = connect(world, 2), connect(world, 2)
     join(world, 3, Guest())
     assert has_sequencer(world), "neither a connection nor a native client's group needs the token"
@@ -96,6 +100,24 @@ def test_a_written_yes_keeps_the_sequencer_until_a_reload_removes_it():
         assert has_sequencer(world) == is_expected
 
 
+def test_one_client_brings_the_token_back_although_the_other_members_would_keep_the_sequencer():
+    """A managed cluster is such a ring during its upgrade, because 0.6.0 reads `auto` as `yes` there."""
+    world = formed(3, totem=(("direct_token", "yes"),))
+    for nodeid in world.hosts:
+        join(world, nodeid, connect(world, nodeid))
+    assert has_sequencer(world)
+    world.leave(3)
+    world.run(2)
+    world.set_totem(3, "direct_token", "auto")
+    world.start(3)
+    assert world.run(60, world.whole)
+    assert has_sequencer(world)
+    join(world, 3, connect(world, 3))
+    assert not has_sequencer(world)
+    assert {life.node.ring.core.sequencing.term.sequencer for life in world.living} == {TOKEN}
+    world.check()
+
+
 def test_the_token_goes_on_ordering_after_a_timeout_is_set_in_the_cmap():
     world = formed(3)
     join(world, 2, connect(world, 2))
@@ -118,11 +140,12 @@ def test_the_token_goes_on_ordering_in_the_next_ring():
     assert packets_without_token(world) == before
 
 
+@in_every_ring
 @pytest.mark.parametrize("cut_steps", [1, 10], ids=["at once", "link by link"])
 @pytest.mark.parametrize("seed", [0, 7, *slow(*range(1, 7), *range(8, 40))])
-def test_a_minority_gets_no_message_between_its_loss_of_quorum_and_the_membership_change(seed, cut_steps):
+def test_a_minority_gets_no_message_between_its_loss_of_quorum_and_the_membership_change(seed, cut_steps, totem):
     random = Random(seed)
-    world = formed(5, seed)
+    world = formed(5, seed, totem=totem)
     for nodeid in world.hosts:
         join(world, nodeid, connect(world, nodeid))
     side = random.sample(sorted(world.hosts), 2)

@@ -61,11 +61,6 @@ def get_setting(session: Session, key: Key) -> Setting:
     value = value and visible(session, f"{parsed.name}: {value}").partition(": ")[2]
     directive = SCHEMA.find(parsed.section, parsed.name)
     default = None if directive is None else directive.default
-    if (parsed.section, parsed.name) == ("totem", "direct_token"):
-        # Programs expect yes or no, and in a managed cluster auto means yes.
-        default = "yes"
-        if value == "auto":
-            value = "yes"
     return Setting(key, value, default, now.version)
 
 
