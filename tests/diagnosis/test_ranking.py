@@ -51,7 +51,7 @@ def results_of(chosen, is_quorate=True):
     results = [check.result(finding) for check in CHECKS for name, finding in picked if name == check.id]
     absences = [each for each in results if each.check == "members"]
     if absences and not is_quorate:
-        lost = because(absences[0], "no_quorum.absent", votes=VOTES, way_out=None)
+        lost = because(absences[0], "no_quorum.absent", further="", votes=VOTES, way_out=None)
         results.insert(0, next(check for check in CHECKS if check.id == "quorum").result(lost))
     return with_causes(results, {each.nodes[0] for each in absences})
 

@@ -1,6 +1,8 @@
 """What the history says about the past: stalls, nodes that have returned, and the last change."""
 
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
+from math import inf
 from typing import Final
 
 from totemd.client.records import HistoryEvent
@@ -34,9 +36,12 @@ OVERLOAD_PERCENT: Final = 40.0
 _NOTICED_S: Final = 60.0
 """The longest time that the other nodes are assumed to need to notice that a node is unreachable."""
 
+_REJOIN_S: Final = 60.0
+"""The longest time that a node is assumed to need to rejoin, once nothing keeps it away."""
+
 _CHANGE_KINDS: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", "link_up", "disk_works")
 
-_OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
+_OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed"}
 """For each cause that the others assumed, the kind of the node's own event that confirms it."""
 
 
@@ -114,10 +119,7 @@ def _returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEven
     """Return why a node that came back in the event `joined` was away; None if the history lacks its departure."""
     # A node that returns before it is missed leaves and joins in the same membership change.
     for left, cause in departures(nodeid, events[: events.index(joined) + 1]):
-        if lacked_disk(nodeid, left):
-            back = found("back.disk")
-        else:
-            back = _why_away(_recorded_while_away(nodeid, left, joined, events), cause)
+        back = _why_away(nodeid, _recorded_while_away(nodeid, left, joined, events), cause, left, joined)
         return replace(back, nodes=(nodeid,), evidence=(*[left][: left != joined], *back.evidence, joined))
     return None
 
@@ -131,37 +133,112 @@ def _recorded_while_away(
         for each in events[: events.index(left)]
         if isinstance(members := each.details.get("members"), list) and nodeid in members and left.node in members
     ]
-    first, end = (ring_seq_of(shared[-1]) or 0) if shared else 0, ring_seq_of(joined)
+    first = ring_seq_of(shared[-1]) if shared else None
+    end = ring_seq_of(joined)
 
     def belongs(event: HistoryEvent) -> bool:
         seq = ring_seq_of(event)
-        if seq is None or end is None:
-            return left.time - CLOCK_SKEW_S <= event.time <= joined.time + CLOCK_SKEW_S
+        # A new disk has no ring number. A cluster's very first start can precede a departure by seconds.
+        since = left.time if _is_first_start(event) else left.time - CLOCK_SKEW_S
+        if seq is None or first is None or end is None or _is_first_start(event):
+            is_before_return = seq is None or end is None or seq < end
+            return is_before_return and since <= event.time <= joined.time + CLOCK_SKEW_S
         return first <= seq < end and event not in shared[-1:]
 
     return [each for each in events if each.node == nodeid and belongs(each)]
 
 
-def _why_away(own: Sequence[HistoryEvent], cause: str) -> Finding:
-    """Explain an absence. A stop or crash in the node's `own` events overrides the `cause` that the others assumed."""
+def _why_away(
+    nodeid: NodeId, own: Sequence[HistoryEvent], cause: str, left: HistoryEvent, joined: HistoryEvent
+) -> Finding:
+    """Explain an absence by what began it, and say so if that was over long before the node's return."""
+    reason, until = _first_reason(nodeid, own, cause, left, joined)
+    if _has_lasted(until, left, joined):
+        return reason
+    reason = replace(reason, nodes=(nodeid,))
+    later = [event for event in own if _is_end(event) and event not in reason.evidence][:1]
+    partly = because(reason, "back.then", event=later[0]) if later else because(reason, "back.partly")
+    return replace(partly, evidence=(*reason.evidence, *later))
+
+
+def _first_reason(
+    nodeid: NodeId, own: Sequence[HistoryEvent], cause: str, left: HistoryEvent, joined: HistoryEvent
+) -> tuple[Finding, float]:
+    """Return what began an absence, and the time until which it is known to have lasted.
+
+    A stop or crash in the node's `own` events overrides the `cause` that the others assumed.
+    """
+    ends = [event for event in own if _is_end(event)]
+    if lacked_disk(nodeid, left):
+        return found("back.disk"), _next_start(own)
     # The node may have been started and stopped several times since.
-    ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
-    for event in sorted(ends, key=lambda event: event.kind != _OWN_EVENT_KINDS.get(cause)):
-        if event.kind == "stopped":
-            return found(
-                "back.stopped", (), (event,), reason=excerpt(event_text(event), str(event.details.get("reason")))
-            )
-        return found("back.power" if event.details.get("machine") == "restarted" else "back.crash", (), (event,))
+    if ends:
+        end, place = ends[0], own.index(ends[0])
+        if end.kind == _OWN_EVENT_KINDS.get(cause) or not _has_outlived(left, end, own[:place]):
+            return _end_reason(end), _next_start(own[place:]) if end.kind == "stopped" else end.time
+    # Nothing tells when a daemon crashed.
+    running_until = inf if not ends else ends[0].time if ends[0].kind == "stopped" else left.time
     if cause in ("cut", "quarantined"):
-        return found(f"back.{cause}")
-    for event in reversed(own):
-        if event.kind == "stalled":
-            stall = _stall(event)
-            code = "back.stalled" if stall.code == "frozen" else "back.overload"
-            return found(code, (), (event,), stall=stall, **stall.facts)
-        if left_in(event):
-            return found("back.alone", (), (event,))
-    return found("back")
+        return found(f"back.{cause}"), running_until
+    stalls = [event for event in own if event.kind == "stalled" and _ends_after(event, left)]
+    # A node can outlast a stall, so one that does not fit is no cause at all.
+    if stalls and not ends and _stalls_fit(stalls, left, joined):
+        stall = _stall(stalls[0])
+        code = "back.stalled" if stall.code == "frozen" else "back.overload"
+        return found(code, (), stall.evidence, stall=stall, **stall.facts), inf
+    for event in takewhile(lambda event: not _is_end(event), own):
+        if left_in(event) and event.time <= left.time + _NOTICED_S:
+            return found("back.alone", (), (event,)), running_until
+    return found("back"), inf
+
+
+def _is_end(event: HistoryEvent) -> bool:
+    """Return whether the event shows that a daemon has ended. One on a new disk has no record of its predecessor."""
+    return event.kind in ("stopped", "crashed") or _is_first_start(event)
+
+
+def _is_first_start(event: HistoryEvent) -> bool:
+    return event.kind == "started" and event.details.get("first") is True
+
+
+def _end_reason(end: HistoryEvent) -> Finding:
+    if end.kind == "stopped":
+        return found("back.stopped", (), (end,), reason=excerpt(event_text(end), str(end.details.get("reason"))))
+    if end.kind == "started":
+        return found("back.new", (), (end,))
+    return found("back.power" if end.details.get("machine") == "restarted" else "back.crash", (), (end,))
+
+
+def _next_start(own: Sequence[HistoryEvent]) -> float:
+    return next((event.time for event in own if event.kind == "started"), inf)
+
+
+def _has_outlived(left: HistoryEvent, end: HistoryEvent, before: Sequence[HistoryEvent]) -> bool:
+    """Return whether a daemon still ran after the others had missed it. `before` are its events before `end`."""
+    missed = left.time + LOST_TOKEN_S
+    if end.time <= missed:
+        return False
+    # A crash is only recorded at the next start.
+    return end.kind == "stopped" or any(left_in(event) or event.time > missed for event in before)
+
+
+def _ends_after(stall: HistoryEvent, left: HistoryEvent) -> bool:
+    # The others may take as long again to agree on a new ring.
+    return bool(stall.time + stall.details.get("seconds", 0) + LOST_TOKEN_S >= left.time)
+
+
+def _stalls_fit(stalls: Sequence[HistoryEvent], left: HistoryEvent, joined: HistoryEvent) -> bool:
+    """Return whether the first stall began with an absence, and all of them together fill it."""
+    lengths_s = [stall.details.get("seconds", 0) for stall in stalls]
+    began = stalls[0].time - lengths_s[0]
+    if lengths_s[0] < SHORT_STALL_S or began > left.time + LOST_TOKEN_S:
+        return False
+    return _has_lasted(began + sum(lengths_s), left, joined)
+
+
+def _has_lasted(until: float, left: HistoryEvent, joined: HistoryEvent) -> bool:
+    """Return whether something that ended at `until` accounts for most of an absence."""
+    return joined.time - until <= max(_REJOIN_S, (joined.time - left.time) / 2)
 
 
 def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Finding]:

@@ -20,7 +20,7 @@ from totemd.diagnosis.rules.ring import BUSY, MEASURED
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
-from totemd.naming import listed
+from totemd.naming import join_texts, listed, say
 from totemd.record import replace
 
 LOST_RINGS: Final = 3
@@ -104,7 +104,7 @@ def _lost_quorum(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], problems: Sequence[Finding]
 ) -> Finding:
     votes, blocker = status.votes, quorum_blocker(status)
-    absence = next((each for each in problems if each.check == "members"), None)
+    absent = _missing_voters(status, nodes, problems)
     has_votes = votes.total >= votes.quorum > 0
     if has_votes and (fault := min(filter(is_measured, problems), key=lambda one: one.cause in BUSY, default=None)):
         return because(fault, "no_quorum.disturbed", blocker=blocker or "although enough votes are present")
@@ -115,21 +115,37 @@ def _lost_quorum(
     if has_votes:
         if not blocker or forming_text(status):
             return with_ruled_out(found("no_quorum.unexplained", blocker=blocker and f": {blocker}"), status)
-        if absence and votes.total < votes.expected:
-            return because(absence, "no_quorum.waiting", blocker=blocker)
+        if absent and votes.total < votes.expected:
+            return _because_of_all(absent, "no_quorum.waiting", blocker=blocker)
         return found("no_quorum.blocked", blocker=blocker)
     witness = missing_vote(status)
-    if absence:
+    if absent:
         # A stale node can take over, which keeps the other node in the cluster.
         way_out = None if witness and witness.code == "witness.stale" else _way_out(status, nodes, events)
         code = "no_quorum.witness" if witness else "no_quorum.absent"
-        return because(absence, code, votes=votes, witness=witness, way_out=way_out)
+        return _because_of_all(absent, code, votes=votes, witness=witness, way_out=way_out)
     if witness:
         return found("witness.no_quorum", votes=votes, witness=witness)
     if status.ring_state == "operational" and 0 < votes.total == sum(each.votes for each in status.members):
         return found("no_quorum.expected", votes=votes)
     too_few = "either the ring is still forming, or its members have too few votes"
     return found("no_quorum", votes=votes, blocker=WAIT_FOR_ALL if "WaitForAll" in status.flags else too_few)
+
+
+def _missing_voters(status: Status, nodes: Sequence[Node], problems: Sequence[Finding]) -> list[Finding]:
+    """Return the findings that together explain the missing votes."""
+    absent = [each for each in problems if each.check == "members"]
+    # If this node is kept out, the others only seem absent.
+    if status.excluded_by or any(status.nodeid in each.nodes for each in absent):
+        return absent[:1]
+    voters = {node.nodeid for node in nodes if node.votes}
+    return [each for each in absent if voters.intersection(each.nodes)] or absent[:1]
+
+
+def _because_of_all(causes: Sequence[Finding], code: str, **facts: object) -> Finding:
+    """Return a finding that names all causes. The further ones stay in the list too, with their own remedies."""
+    further = join_texts("", (say("; and {}", cause.sentence) for cause in causes[1:]))
+    return because(causes[0], code, further=further, **facts)
 
 
 def _outside(status: Status, nodes: Sequence[Node]) -> tuple[NodeId, ...]:

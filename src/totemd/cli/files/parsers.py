@@ -67,7 +67,7 @@ def _add_views(commands: Commands) -> None:
         "cli.files.reading:status",
         "show whether the files are writable, and list the replicas",
         epilog="""\
-Exit status: 0 writable, 2 read-only, 1 error (such as totemd-files not running), 64 usage error.
+Exit status: 0 writable, 2 read-only or stalled, 1 error (such as totemd-files not running), 64 usage error.
 
 example:
   totemctl files status >/dev/null && echo writable""",

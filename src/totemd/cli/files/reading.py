@@ -13,7 +13,7 @@ from totemd.cli.files.command import connected, store_session
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.times import format_time
 from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
-from totemd.client import FileEntry, OldVersion, VerifiedCopy
+from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
 from totemd.client import files as file_requests
 from totemd.diagnosis.names import counted
 from totemd.errors import printable, printable_lines
@@ -38,6 +38,8 @@ def status(arguments: Namespace) -> int:
     """Run `totemctl files status`."""
     with connected(arguments) as files:
         found = files.status()
+        if found["writable"]:
+            found |= _hindrance(files, found)
     if arguments.json:
         print_json(found)
     else:
@@ -47,12 +49,31 @@ def status(arguments: Namespace) -> int:
     return WRITABLE if found["writable"] else READ_ONLY
 
 
+def _hindrance(files: Files, found: dict[str, Any]) -> dict[str, Any]:
+    """Return corrections to the status of a store that accepts writes, if too few replicas can store them."""
+    # Imported here, because the other commands must start quickly.
+    from totemd.diagnosis.health.file_checks import accepts_writes, depends_on
+    from totemd.diagnosis.health.measure import surveyed
+
+    store = surveyed(files, found)
+    names = {copy.nodeid: copy.name for copy in store.copies}
+    if (accepted := accepts_writes(store)).failed:
+        return {"writable": False, "reason": "stalled", "text": printable(accepted.text(names))}
+    failing = [report.nodeid for report in store.reports if report.cannot_write]
+    if depends_on(store, failing):
+        hosts = printable(abbreviated([names.get(nodeid, str(nodeid)) for nodeid in failing]))
+        return {"text": f"the next write may stall, because the disk is full or failing on {hosts}"}
+    return {}
+
+
 def status_text(found: dict[str, Any]) -> str:
     """Format the output of `totemctl files status`: writability, replicas, space used and locks."""
     here = sum(replica["here"] for replica in found["copies"])
     limits = found["limits"]
     reason = found["text"] or "this replica is not up to date yet"
-    state = "writable" if found["writable"] else f"read-only: {reason}"
+    state = f"read-only: {reason}"
+    if found["writable"]:
+        state = f"at risk: {reason}" if found["text"] else "writable"
     lines = [
         f"Files:    {state}",
         f"Version:  {found['version']}",
@@ -81,9 +102,8 @@ def status_text(found: dict[str, Any]) -> str:
     if found["behind"]:
         lines.append("This node's replica is still catching up.")
     if found["disk_error"]:
-        lines.append(
-            f"This node cannot write to its disk: {printable(found['disk_error'])}. The other replicas continue."
-        )
+        others = " The other replicas continue." if found["writable"] else ""
+        lines.append(f"This node cannot write to its disk: {printable(found['disk_error'])}.{others}")
     return "\n".join(lines) + "\n"
 
 

@@ -1,6 +1,6 @@
 """The health checks of the replicated file system (totemd-files). They evaluate collected data and do no I/O."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from operator import attrgetter
 from typing import Final, TypeVar
 
@@ -99,12 +99,17 @@ def accepts_writes(store: StoreStatus, state: Measured | None = None) -> Finding
     if store.reason or not store.writable:
         return found("files_writable", reason=store.text or store.reason or "this node's replica is catching up")
     stuck = _ids(each for each in store.reports if each.is_unresponsive or each.disk_error)
-    working = sum(copy.here and copy.nodeid not in stuck for copy in store.copies)
-    # With a witness, this node's replica is enough.
-    suffices_alone = store.witness in ("ready", "alone") and store.nodeid not in stuck
-    if stuck and 2 * working <= len(store.copies) and not suffices_alone:
+    if depends_on(store, stuck):
         return found("files_writable.stuck", stuck)
     return passed("the shared files are writable")
+
+
+def depends_on(store: StoreStatus, nodes: Collection[NodeId]) -> bool:
+    """Return whether no write can be committed without one of the replicas on `nodes`."""
+    working = sum(copy.here and copy.nodeid not in nodes for copy in store.copies)
+    # With a witness, this node's replica is enough.
+    suffices_alone = store.witness in ("ready", "alone") and store.nodeid not in nodes
+    return bool(nodes) and 2 * working <= len(store.copies) and not suffices_alone
 
 
 def writable(state: Measured) -> Finding:

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Final
@@ -277,6 +277,11 @@ def with_usage(files: Files, status: StoreStatus) -> StoreStatus:
         with suppress(TotemdClientError):
             return replace(status, usage=files.call(usage("/", _USAGE_DEPTH)))
     return status
+
+
+def surveyed(files: Files, status: Mapping[str, object]) -> StoreStatus:
+    """Return a reply to `files_status` with the reports of all replicas, which tell who can store a write."""
+    return replace(decode(StoreStatus, status), survey=_survey(files, TIMEOUT_S, routine=True))
 
 
 def _survey(files: Files, timeout_s: float, *, routine: bool) -> SurveyResults:

@@ -267,13 +267,14 @@ RULES: Final = {
     ),
     # Quorum
     "no_quorum.given_up": Rule("{cause}", "{cause:remedy}"),
-    "no_quorum.absent": Rule(f"there is no quorum ({_VOTES}): {{cause}}", "{cause:remedy}{way_out:also}"),
+    "no_quorum.absent": Rule(f"there is no quorum ({_VOTES}): {{cause}}{{further}}", "{cause:remedy}{way_out:also}"),
     "no_quorum.witness": Rule(
-        f"there is no quorum ({_VOTES}): {{witness}}; {{cause}}", "{cause:remedy}{witness:also}{way_out:also}"
+        f"there is no quorum ({_VOTES}): {{witness}}; {{cause}}{{further}}",
+        "{cause:remedy}{witness:also}{way_out:also}",
     ),
     "witness.no_quorum": Rule(f"there is no quorum ({_VOTES}): {{witness}}", "{witness:remedy}"),
     "no_quorum.disturbed": Rule("there is no quorum ({blocker:reported}): {cause}", "{cause:remedy}"),
-    "no_quorum.waiting": Rule(_ENOUGH + ": {blocker}, and {cause}", "{cause:remedy}"),
+    "no_quorum.waiting": Rule(_ENOUGH + ": {blocker}, and {cause}{further}", "{cause:remedy}"),
     "no_quorum.blocked": Rule(_ENOUGH + ": {blocker}", "start all nodes, so that they are present at the same time"),
     "no_quorum.unexplained": Rule(
         _ENOUGH + "{blocker:reported}; the cause is unknown",
@@ -356,6 +357,7 @@ RULES: Final = {
     "back.stopped": _past("{nodes} is back; it had been stopped: {reason:reported}"),
     "back.power": _past("{nodes} is back; its host had lost power, or was rebooted without a clean shutdown"),
     "back.crash": _past("{nodes} is back; its daemon had crashed, or was killed"),
+    "back.new": _past("{nodes} is back; totemd is new on its disk, as after the replacement of a host"),
     "back.disk": _past("{nodes} is back; it had left because it could not write to its disk"),
     "back.cut": _past("{nodes} is back; one of its links had been broken in at least one direction"),
     "back.quarantined": _past(
@@ -366,6 +368,8 @@ RULES: Final = {
     "back.overload": _past(
         "{nodes} is back; its host had been overloaded, and processes waited for {resource}: {event}", "{stall:remedy}"
     ),
+    "back.partly": _past("{cause}; that explains only the beginning of its absence", "{cause:remedy}"),
+    "back.then": _past("{cause}; later, {event}", "{cause:remedy}"),
     "back.well": _past("{verdict} {cause}", "{cause:remedy}"),
     "change": _past("{verdict}; the last change: {event}"),
     "service_change.before": _past("{seconds} s before service {service} failed, {event}"),

@@ -61,7 +61,8 @@ def _use_up_journal(host: BootedNode) -> None:
     write = "head -c 1000000 /dev/urandom | totemctl files put /ballast-$$ && totemctl files rm /ballast-$$"
     for _ in range(_JOURNAL_MIB):
         status, _ = host.run("timeout", "10", "sh", "-c", write)
-        if status or json.loads(host.must("totemctl", "files", "status", "--json"))["disk_error"]:
+        stalled, report = host.run("totemctl", "files", "status", "--json")
+        if status or stalled or json.loads(report)["disk_error"]:
             return
 
 
