@@ -25,6 +25,8 @@ from totemd.services.cpg import (
     TotemMembershipChanged,
 )
 from totemd.services.cpg import round as cpg_round
+from totemd.totem.api import MembershipKind, RingMembership
+from totemd.totem.causes import Cause, CauseKind
 from totemd.wire import cpg as wire
 from worlds.service_cluster import FakeHost, Recorder, ServiceCluster
 
@@ -587,3 +589,54 @@ def test_processes_of_a_node_that_stops_leave_first() -> None:
     with refused(Code.TRY_AGAIN):
         cluster.cpg(2).join(two, b"g", 2)
     assert not CpgCluster(1).cpg(1).dismiss(lambda: None)
+
+
+@pytest.mark.parametrize("path", ["single", "batch", "fragment"])
+def test_departures_precede_the_last_messages_except_for_libcpg_and_the_stores(path: str) -> None:
+    cluster = CpgCluster(3)
+    cpg = cluster.cpg(1)
+    native, library, store = Recorder(), Recorder(), Recorder()
+    cpg.connect(library)
+    cpg.join(native, b"g", 1)
+    cpg.join(library, b"g", 2)
+    cpg.join(store, b"g", 3, needs_confirmation=False)
+    cluster.joined(2, b"g", 4)
+    silent, untouched = cluster.joined(1, b"silent", 1), cluster.joined(1, b"untouched", 1)
+    cluster.joined(2, b"silent", 4)
+    for client in (native, library, store, silent):
+        client.take()
+
+    def deliver(sender: int, group: bytes) -> None:
+        whole = wire.encode_mcast(wire.Mcast(group, 4, sender, 0, b"x"))
+        if path == "single":
+            cpg.receive(wire.CpgFunction.MCAST, sender, whole)
+        elif path == "batch":
+            assert cpg.receive_mcasts(sender, [whole])
+        else:
+            part = wire.PartialMcast(group, 4, CpgFragment.LAST, 9, sender, 0, b"x")
+            cpg.receive(wire.CpgFunction.PARTIAL_MCAST, sender, wire.encode_partial_mcast(part))
+
+    def story(client: Recorder) -> list[object]:
+        return [
+            tuple([each.pid for each in found] for found in (event.members, event.departing, event.left))
+            if isinstance(event, CpgMembershipChanged)
+            else "message"
+            for event in client.take()
+            if not isinstance(event, TotemMembershipChanged)
+        ]
+
+    cause = Cause(CauseKind.STARTED)
+    cpg.membership_changed(RingMembership(MembershipKind.TRANSITIONAL, RingId(1, 2), (1, 3), (), (2,), "test", cause))
+    deliver(2, b"g")
+    deliver(1, b"g")
+    deliver(1, b"untouched")
+    cpg.receive(wire.CpgFunction.PROC_JOIN, 2, wire.encode_proc_join(wire.ProcChange(b"g", 5, JOIN)))
+    deliver(2, b"g")
+    cluster.form({1, 3}, {2})
+    cluster.settle()
+
+    here, gone = [1, 2, 3], ([1, 2, 3], [], [4, 5])
+    assert story(native) == [(here, [4], []), "message", "message", (here, [4, 5], []), "message", gone]
+    assert story(library) == story(store) == ["message", "message", ([*here, 4, 5], [], []), "message", gone]
+    assert story(silent) == [([1], [], [4])]
+    assert story(untouched) == ["message"]

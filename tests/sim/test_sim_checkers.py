@@ -21,6 +21,7 @@ from simulator.history import (
     ChangeAnswered,
     Configured,
     Delivered,
+    Departing,
     End,
     Ended,
     Event,
@@ -419,6 +420,13 @@ def _alone(life: int) -> History:
     return _configured(life, RingId(life, 8), (life,), of=(life,))
 
 
+def _cut_off(*announced: Event) -> History:
+    """Node 1 delivers its own SAFE message in a transitional configuration without node 2, after `announced`."""
+    transitional, regular = _alone(1)
+    last = [transitional, *announced, *_delivered(1, 1, 0, safe=True), regular]
+    return _pair(first=_accepted(1, 0, safe=True) + last, second=[])
+
+
 def _gone(life: int, other: int, word: str) -> GroupChanged:
     return GroupChanged(5.0, life, life, ((life, life),), (), ((other, other, word),))
 
@@ -519,6 +527,7 @@ MINIMAL: dict[str, tuple[History, History]] = {
             second=_delivered(2, 2, 0, safe=True) + _alone(2),
         ),
     ),
+    "change comes first": (_cut_off(Departing(3.5, 1, 1, ((2, 2),))), _cut_off()),
     "transitional first": (
         _configured(1, RING, (1, 2)) + _configured(1, NEXT, (1,), of=(1,)),
         _configured(1, RING, (1, 2)) + _configured(1, NEXT, (1,), of=(1,))[1:],
@@ -623,6 +632,7 @@ KNOWN = {
     "verdict by votes": Limits(votes=(1, 1, 1), majority_decides=True),
     "no overlap": Limits(leases=True),
     "healthy majority": HEALTHY,
+    "change comes first": Limits(native=frozenset({1, 2})),
 }
 """The facts about the cluster that these properties' checkers need."""
 

@@ -8,8 +8,10 @@ from random import Random
 import pytest
 
 from totemd.ids import RingId
+from totemd.totem.capabilities import TOTEMD
 from totemd.totem.membership import commit, recovery
 from totemd.totem.membership.state import State
+from totemd.totem.records import MemberRecord
 from totemd.wire.packets import (
     GUARANTEE_AGREED,
     GUARANTEE_APPOINTMENT,
@@ -191,13 +193,19 @@ def test_old_messages_and_submissions_are_delivered_around_the_transitional_conf
         pending = [submission(1, seq, 100 + seq) for seq in range(1, 9) if random.random() < 0.3]
         node.receive(*own[:2])
         gathering(node).receive(*own[2:])
-        stable = node.core.ordering.safe_up_to = random.randint(0, node.core.ordering.aru)
-        node.receive(commit_to(node, {1: COMPLETE, 3: STRANGER}))
+        # Neither what this node knows alone nor a delivery by corosync or in another ring moves the change.
+        node.core.ordering.safe_up_to = random.randint(0, node.core.ordering.aru)
+        runs_totemd = random.choice(BOTH)
+        records = {nodeid: MemberRecord(frozenset({TOTEMD}), {}) for nodeid in (1, 2, 3, 4)}
+        node.core.records.install(records if runs_totemd else records | {1: MemberRecord(frozenset(), {})})
+        entries = {1: replace(COMPLETE, high_delivered=random.randint(0, 7)), 3: replace(STRANGER, high_delivered=7)}
+        stable = entries[1].high_delivered if runs_totemd else 0
+        node.receive(commit_to(node, entries))
         for message in [*recovered, *[mcast(8, ring=ring) for ring in OTHER_RINGS]]:
             recover(node, 1, message.raw)
         if is_interrupted:
             node.visit()
-            node.receive(commit_to(node, {1: COMPLETE, 3: STRANGER}, RingId(1, NEW.seq + 4)))
+            node.receive(commit_to(node, entries, RingId(1, NEW.seq + 4)))
         for packet in reversed(pending):
             recover(node, 1, encode_submission(packet))
         for carrier, sender in [(3, 3), (3, 1), (1, 2)]:

@@ -52,6 +52,7 @@ def _describe(event: Delivered | MembersChanged, names: dict[int, str]) -> str:
     parts = [f"-- {counted(len(event.members), 'member')}"]
     parts += _describe_changes("joined", event.joined, names)
     parts += _describe_changes("left", event.left, names)
+    parts += [f"departing: {render.process_label(member, names)}" for member in event.departing]
     return "; ".join(parts)
 
 

@@ -588,7 +588,7 @@ example (on two nodes):
     )
     send.add_argument("group", metavar="GROUP")
     send.add_argument("text", metavar="TEXT")
-    send.add_argument("--safe", action="store_true", help="deliver the message only after every node has received it")
+    send.add_argument("--safe", action="store_true", help="deliver the message only after all remaining nodes have it")
     add_timeout(send, 10.0)
 
 

@@ -196,7 +196,8 @@ class Group(Subscription[GroupEvent]):
     async def multicast(self, data: bytes, *, safe: bool = False) -> None:
         """Send `data` to all group members in total order.
 
-        With `safe`, no member delivers the message until every node has received it.
+        With `safe`, the message is delivered only when the nodes of all members have received it. If a member's node is
+        lost before it confirms that, a `MembersChanged` without that member comes first.
 
         Returns when the daemon has queued the message. The call waits while the daemon's queue is full, so give it a
         deadline (asyncio.timeout, trio.fail_after). If the call is cancelled, the message may still be sent.
@@ -208,8 +209,7 @@ class Group(Subscription[GroupEvent]):
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
         This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. The
-        call waits only while the daemon cannot accept more data. With `safe`, no member delivers the message until
-        every node has received it.
+        call waits only while the daemon cannot accept more data. For `safe`, see `multicast`.
 
         Raises Refused if the daemon rejected an earlier `post`. If the connection fails, unconfirmed messages may be
         lost. Call `Client.settle` to confirm that the daemon has accepted all messages.

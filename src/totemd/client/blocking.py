@@ -93,7 +93,8 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
     def multicast(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
         """Send `data` to all group members in total order.
 
-        With `safe`, no member delivers the message until every node has received it.
+        With `safe`, the message is delivered only when the nodes of all members have received it. If a member's node is
+        lost before it confirms that, a `MembersChanged` without that member comes first.
 
         Returns when the daemon has queued the message. Blocks while the daemon's queue is full, and raises TryAgain
         after `timeout_s`.
@@ -104,8 +105,8 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
     def post(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
-        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. With
-        `safe`, no member delivers the message until every node has received it.
+        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. For
+        `safe`, see `multicast`.
 
         The call blocks only while the daemon cannot accept more data. After `timeout_s`, it raises TryAgain without
         sending.

@@ -799,12 +799,17 @@ class Whispered:
 
 @record
 class MembersChanged:
-    """A change in a process group's membership, delivered in total order with its messages."""
+    """A change in a process group's membership, delivered in total order with its messages.
+
+    If a node is lost with messages under way, its processes first move from `members` to `departing`. They may miss
+    the messages that follow, and their own last messages may be among these. A later event has them in `left`.
+    """
 
     group: bytes
     members: tuple[GroupMember, ...]
     joined: tuple[GroupChange, ...]
     left: tuple[GroupChange, ...]
+    departing: tuple[GroupMember, ...] = ()
 
 
 @record

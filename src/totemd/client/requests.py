@@ -169,7 +169,7 @@ def cpg_join(group: str | bytes, *, needs_confirmation: bool = True) -> Request[
     """Join a process group.
 
     Without `needs_confirmation`, the ring does not acknowledge the member's messages, and a node that is cut off may
-    deliver any number of them.
+    deliver any number of them. Nor is the member told of departing members before they have left.
     """
     arguments: dict[str, object] = {"group": _name(group)}
     if not needs_confirmation:

@@ -246,7 +246,7 @@ class Run:
     def _judge(self, ring: ChaosRing, paths: list[Path], calm: Calm, one: Round) -> Iterator[str]:
         recordings = self._read(ring, paths, calm, real_configurations=False)
         measure(recordings.events, one)
-        limits = Limits(settle_s=self._plan.settle_s)
+        limits = Limits(settle_s=self._plan.settle_s, native=frozenset(node.nodeid for node in ring.lab.of_kind("T")))
         if "C" not in self._plan.kinds:
             violations = check(ALL, recordings.events, limits)
         else:

@@ -49,7 +49,7 @@ def members_event(
     return {
         "event": "members",
         "of": ident,
-        "data": {"group": group, "members": members, "joined": joined, "left": left},
+        "data": {"group": group, "members": members, "joined": joined, "left": left, "departing": []},
     }
 
 

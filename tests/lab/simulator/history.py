@@ -123,6 +123,19 @@ class GroupChanged:
 
 
 @record
+class Departing:
+    """An event: a client was told that `processes` no longer count as members, although they have not left yet.
+
+    That holds until the next `GroupChanged`, whose `members` include such processes.
+    """
+
+    time: float
+    node: NodeId
+    life: LifeId
+    processes: tuple[Process, ...]
+
+
+@record
 class QuorumChanged:
     """An event: a daemon reported a new quorum state."""
 
@@ -253,6 +266,7 @@ Event: TypeAlias = (
     | Accepted
     | Delivered
     | GroupChanged
+    | Departing
     | QuorumChanged
     | VersionInForce
     | ChangeAnswered
@@ -349,5 +363,7 @@ class Limits:
     """How long message delivery among the healthy nodes may stall after a fault begins."""
     impaired: tuple[tuple[NodeId, float, float], ...] = ()
     """The periods in which a single node had a network fault such as packet loss, as (node id, start, end)."""
+    native: frozenset[NodeId] = frozenset()
+    """The nodes whose clients must be told of departing members: they use neither libcpg nor an older release."""
     new_disks: frozenset[LifeId] = frozenset()
     """The daemons that started from a disk that was replaced or rolled back, and so lacks the node's ring number."""

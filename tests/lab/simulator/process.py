@@ -5,7 +5,7 @@ from random import Random
 from struct import Struct
 from typing import Final
 
-from simulator.history import Accepted, Configured, Delivered, GroupChanged, QuorumChanged, Synchronized
+from simulator.history import Accepted, Configured, Delivered, Departing, GroupChanged, QuorumChanged, Synchronized
 from simulator.simulation import Daemon
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.ports import Synchronized as RingSynchronized
@@ -154,7 +154,11 @@ class Process:
             members = tuple((member.nodeid, member.pid) for member in event.members)
             joined = tuple((c.nodeid, c.pid, _REASON_NAMES.get(c.reason, "undefined")) for c in event.joined)
             left = tuple((c.nodeid, c.pid, _REASON_NAMES.get(c.reason, "undefined")) for c in event.left)
-            life.note(GroupChanged(now, nodeid, number, members, joined, left))
+            departing = tuple((member.nodeid, member.pid) for member in event.departing)
+            if joined or left:
+                life.note(GroupChanged(now, nodeid, number, tuple(sorted(members + departing)), joined, left))
+            if departing:
+                life.note(Departing(now, nodeid, number, departing))
             life.sim.at(now, self._join_or_leave)
         elif isinstance(event, RingMembership):
             life.note(Configured(now, nodeid, number, event.kind, event.ring, event.members, event.joined, event.left))

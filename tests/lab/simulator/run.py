@@ -9,7 +9,7 @@ from simulator.checkers import check_all
 from simulator.device import configured_votes
 from simulator.drbd.world import DrbdWorld
 from simulator.health import GRACE_TIMEOUTS
-from simulator.history import LATE_SHARE_MAX, History, Limits, Violation
+from simulator.history import LATE_SHARE_MAX, History, Limits, Started, Violation
 from simulator.impairments import IMPAIRMENT_ACTIONS
 from simulator.scarcity.allowances import scarce_delivery_s, slow_port_periods
 from simulator.schedules.faults import Faults
@@ -119,6 +119,7 @@ def limits_of(world: World) -> Limits:
         majority_decides=not schedule.quorum,
         settle_s=settle_bound_s(schedule),
         apart=world.apart,
+        native=frozenset(event.node for event in world.history if isinstance(event, Started)),
         leases=detects and not configured_votes(schedule),
         exemptions=world.health.exemptions,
         # A ring in which the grants cannot be collected ends at the latest when the token and consensus timeouts do.

@@ -13,6 +13,7 @@ from simulator.history import (
     ChangeAnswered,
     Configured,
     Delivered,
+    Departing,
     Ended,
     Event,
     GroupChanged,
@@ -105,6 +106,8 @@ def _life_event_text(event: Event) -> str:
             joined = " ".join(f"+{node}:{pid}:{reason}" for node, pid, reason in event.joined)
             left = " ".join(f"-{node}:{pid}:{reason}" for node, pid, reason in event.left)
             return f"group [{members}] {joined}{left}"
+        case Departing():
+            return "departing " + " ".join(f"{node}:{pid}" for node, pid in event.processes)
         case QuorumChanged():
             word = "quorate" if event.quorate else "not quorate"
             return f"{word} {ring_text(event.ring)} members={nodes_text(event.members)}"

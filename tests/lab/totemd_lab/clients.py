@@ -36,6 +36,25 @@ def deliveries(group: blocking.BlockingGroup, count: int, timeout_s: float) -> l
     return found
 
 
+def story_until_left(group: blocking.BlockingGroup, timeout_s: float) -> list[bytes | dict[str, list[int]]]:
+    """Return the messages, and the changes as node ids, up to the first change in which a member has left."""
+    deadline = time.monotonic() + timeout_s
+    story: list[bytes | dict[str, list[int]]] = []
+    while (event := group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
+        if isinstance(event, Delivered):
+            story.append(event.data)
+            continue
+        nodeids = {
+            "members": [member.nodeid for member in event.members],
+            "departing": [member.nodeid for member in event.departing],
+            "left": [change.nodeid for change in event.left],
+        }
+        story.append({name: found for name, found in nodeids.items() if found})
+        if event.left:
+            return story
+    raise AssertionError(f"no member has left within {timeout_s} s: {story}")
+
+
 def one_order(clients: Sequence[blocking.BlockingClient]) -> None:
     """Check that concurrent small and large messages from all clients reach each client in the same order."""
     each = 10

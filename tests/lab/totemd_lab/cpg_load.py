@@ -34,10 +34,11 @@ class Recorder:
         return bool(self.expected) and self.delivered >= self.expected
 
     def change(self, event: MembersChanged) -> None:
-        """Record a membership change."""
-        self.recording = self.recording or len(event.members) >= self.complete
-        if self.recording:
-            self._write(f"C {_list(event.members)} +{_list(event.joined)} -{_list(event.left)}")
+        """Record a membership change as a libcpg client sees it, which is not told of departing members."""
+        members = event.members + event.departing
+        self.recording = self.recording or len(members) >= self.complete
+        if self.recording and (event.joined or event.left):
+            self._write(f"C {_list(members)} +{_list(event.joined)} -{_list(event.left)}")
 
     def deliver(self, event: Delivered) -> None:
         """Record a message."""

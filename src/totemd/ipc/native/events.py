@@ -126,6 +126,7 @@ def members_map(event: CpgMembershipChanged) -> dict[str, object]:
         "members": [member_map(member) for member in event.members],
         "joined": [_change_map(change) for change in event.joined],
         "left": [_change_map(change) for change in event.left],
+        "departing": [member_map(member) for member in event.departing],
     }
 
 

@@ -74,6 +74,8 @@ class CpgMembershipChanged:
     members: tuple[CpgMember, ...]
     joined: tuple[CpgChange, ...]
     left: tuple[CpgChange, ...]
+    departing: tuple[CpgMember, ...] = ()
+    """The processes on lost nodes whose last messages may still follow. They are not in `members`."""
 
 
 @record

@@ -9,6 +9,7 @@ A disconnected client has no listener, but its process stays here until its leav
 from enum import Enum
 
 from totemd.services.base import Listener
+from totemd.services.cpg.events import CpgMember
 from totemd.services.cpg.run import TakeRun
 from totemd.wire.cpg import CpgReason
 
@@ -26,8 +27,10 @@ class LocalProcess:
     """A local client's membership in a process group, identified by group name and pid."""
 
     __slots__ = (
+        "departing",
         "endpoint",
         "group",
+        "hears_of_departures",
         "initial_configuration",
         "interrupted",
         "joined",
@@ -53,6 +56,10 @@ class LocalProcess:
         self.initial_configuration = initial_configuration
         self.needs_confirmation = needs_confirmation
         """Whether the process may take the delivery of its own message as proof that the cluster has it."""
+        self.hears_of_departures = False
+        """Whether the process is told of departing members before a broken ring's last messages."""
+        self.departing: tuple[CpgMember, ...] = ()
+        """The departing members that the process was last told of."""
         # If true, the process must send the message again from its first fragment.
         self.interrupted = False
         """Whether a membership change has interrupted the fragmented message that this process is sending."""

@@ -4,10 +4,14 @@ A client's request only sends a message. Groups change when that message is deli
 the same changes (protocol/, chapter "Services", section cpg). Groups also change during synchronization, in which every
 member of a new ring announces its processes:
 
-    sync_init      drop earlier announcements; note which nodes have stayed since the last completed synchronization
+    sync_init      drop earlier announcements
     sync_process   multicast a down list (for corosync's logs), then join lists, unless there is nothing to announce
     sync_activate  remove lost nodes' processes (nodedown), add announced processes (nodeup),
                    remove processes that their node no longer announces (procdown)
+
+A broken ring's last messages come before that synchronization, and members on lost nodes may never get them. Clients
+are therefore told first that those members are departing ([CPG-12]). That is an extra event: joins and leaves keep
+their places, because they must be the same for libcpg clients and on nodes with other programs or releases.
 
 Two things differ from corosync, though other nodes cannot tell:
 
@@ -43,7 +47,7 @@ from totemd.services.cpg.local import EndpointState, LocalProcess, LocalProcesse
 from totemd.services.cpg.processes import ProcessTable
 from totemd.services.cpg.round import Round
 from totemd.services.cpg.run import CpgRun, McastHead, read_head
-from totemd.totem.api import RingMembership
+from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire import cpg as wire
 from totemd.wire.cpg import CpgFragment, CpgFunction, CpgReason
 from totemd.wire.groups import Buffer
@@ -82,8 +86,8 @@ class Cpg:
         }
         self._activated: frozenset[NodeId] = frozenset()
         """The ring members at the last completed synchronization."""
-        self._survivors: frozenset[NodeId] = frozenset()
-        """The nodes that have been members without interruption since the last completed synchronization."""
+        self._lost: frozenset[NodeId] = frozenset()
+        """Those of them that have been missing from a transitional configuration since then."""
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
         self._round: Round | None = None
@@ -174,7 +178,10 @@ class Cpg:
         if id(endpoint) in self._connected:
             self._library_members.add((group, pid))
             self._on_library_members(True)
-        self._local.add(LocalProcess(endpoint, group, pid, initial_configuration, needs_confirmation))
+        process = LocalProcess(endpoint, group, pid, initial_configuration, needs_confirmation)
+        # libcpg has no such event. The stores, which need no confirmation, must all see the same memberships.
+        process.hears_of_departures = needs_confirmation and id(endpoint) not in self._connected
+        self._local.add(process)
 
     def leave(self, endpoint: Listener, *, while_joining: bool = False) -> None:
         """Start removing a client from its process group. A final membership event tells the client that it has left.
@@ -220,7 +227,7 @@ class Cpg:
     def multicast(self, endpoint: Listener, data: bytes, *, safe: bool = False) -> None:
         """Multicast `data` to the process group of the client `endpoint`, in agreed order.
 
-        With `safe`, the message is delivered only after every node has received it.
+        With `safe`, the message is delivered only after every node has received it, or in a transitional configuration.
 
         Raise ServiceError with one of these codes:
 
@@ -407,6 +414,7 @@ class Cpg:
             for _ in heads:
                 self._accepts_sender(sender, group)
             return
+        self._announce_departures(group)
         run = CpgRun(sender, heads, bodies)
         events = None
         for process in hearers:
@@ -462,6 +470,7 @@ class Cpg:
         hearers = self._local.hearers(mcast.group)
         if not hearers or not self._accepts_sender(sender, mcast.group):
             return
+        self._announce_departures(mcast.group)
         event = CpgDelivered(mcast.group, sender, mcast.pid, mcast.payload)
         for process in hearers:
             if process.endpoint is not None:
@@ -483,6 +492,7 @@ class Cpg:
         hearers = self._local.hearers(mcast.group)
         if not hearers or not self._accepts_sender(sender, mcast.group):
             return
+        self._announce_departures(mcast.group)
         kind = CpgFragment(mcast.kind)
         event = CpgPartialDelivered(mcast.group, sender, mcast.pid, kind, mcast.total, mcast.payload)
         for process in hearers:
@@ -536,19 +546,42 @@ class Cpg:
         if not hearers:
             return
         event = CpgMembershipChanged(group, self._table.members(group), joined, left)
+        without_lost = self._without_lost(event)
         for process in hearers:
             process.interrupted = True
-            if process.endpoint is not None:
-                process.endpoint.push(event)
+            self._push_change(process, without_lost if process.hears_of_departures else event)
+
+    def _announce_departures(self, group: bytes) -> None:
+        """Before a message to `group`, tell its clients of departing members that they have not yet heard of."""
+        if not self._lost:
+            return
+        event = self._without_lost(CpgMembershipChanged(group, self._table.members(group), (), ()))
+        for process in self._local.hearers(group):
+            if process.hears_of_departures and process.departing != event.departing:
+                self._push_change(process, event)
+
+    def _without_lost(self, event: CpgMembershipChanged) -> CpgMembershipChanged:
+        """Return `event` with the processes of lost nodes moved from `members` to `departing`."""
+        if not self._lost:
+            return event
+        members = tuple(member for member in event.members if member.nodeid not in self._lost)
+        departing = tuple(member for member in event.members if member.nodeid in self._lost)
+        return CpgMembershipChanged(event.group, members, event.joined, event.left, departing)
+
+    def _push_change(self, process: LocalProcess, event: CpgMembershipChanged) -> None:
+        process.departing = event.departing
+        if process.endpoint is not None:
+            process.endpoint.push(event)
 
     # synchronization
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Do nothing: group memberships change when synchronization completes."""
+        """Note which nodes are lost. Their processes leave the groups when synchronization completes."""
+        if change.kind is MembershipKind.TRANSITIONAL:
+            self._lost |= self._activated.difference(change.members)
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         """Start synchronizing the process groups in a new ring, discarding the state of any aborted synchronization."""
-        self._survivors &= frozenset(transitional)
         self._members = members
         self._ring = ring
         self._round = Round(members)
@@ -561,7 +594,7 @@ class Cpg:
         if self._round is None:
             return True
         if not self._round.down_list_sent and not self._host.sync_at_once:
-            lost = sorted(self._activated - self._survivors)[:PROCESSOR_COUNT_MAX]
+            lost = sorted(self._lost)[:PROCESSOR_COUNT_MAX]
             if not self._host.multicast(wire.encode_down_list(wire.DownList(len(self._activated), tuple(lost)))):
                 return False
             self._round.down_list_sent = True
@@ -575,10 +608,11 @@ class Cpg:
         """Finish synchronization: update the groups from the members' join lists, and notify the clients."""
         if self._round is None:
             return
-        self._remove_lost_nodes(self._activated - self._survivors)
+        self._remove_lost_nodes(self._lost)
+        self._lost = frozenset()
         self._add_announced(self._round)
         self._remove_unannounced(self._round)
-        self._activated = self._survivors = frozenset(self._members)
+        self._activated = frozenset(self._members)
         self._round = None
         event = TotemMembershipChanged(self._ring, self._members)
         listeners = {id(endpoint): endpoint for endpoint in (*self._connected.values(), *self._local.listeners())}

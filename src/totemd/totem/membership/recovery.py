@@ -6,6 +6,7 @@ See protocol/, chapter "Recovery".
 from collections import deque
 
 from totemd.ids import NodeId, RingId
+from totemd.totem.capabilities import TOTEMD
 from totemd.totem.core import Core
 from totemd.totem.detector import grants, rings
 from totemd.totem.membership import commit, introductions
@@ -66,6 +67,10 @@ def _plan(core: Core, entries: dict[int, CommitEntry]) -> None:
         nodeid for nodeid in membership.memb if nodeid in entries and entries[nodeid].ring == membership.old_ring
     )
     membership.recovery.deliver_from = frozenset(membership.trans)
+    # Only the commit token counts, so that all transitional members put the change between the same two messages.
+    # A delivery by corosync proves nothing, because it does not make SAFE messages wait.
+    proving = [nodeid for nodeid in membership.trans if core.records.has(nodeid, TOTEMD)]
+    membership.recovery.confirmed_up_to = max((entries[nodeid].high_delivered for nodeid in proving), default=0)
     parts: dict[RingId, list[NodeId]] = {}
     for nodeid, entry in entries.items():
         parts.setdefault(entry.ring, []).append(nodeid)

@@ -85,6 +85,8 @@ class Recovery:
         self.largest_part: tuple[NodeId, ...] = ()
         """The largest set of members that come from the same old ring. In a merge, this is the biggest partition."""
         self.deliver_from: frozenset[NodeId] = frozenset()
+        self.confirmed_up_to = 0
+        """The old ring's SAFE messages up to this number have reached all of its members."""
 
         # This node's member record
         self.introduction = b""

@@ -49,11 +49,10 @@ def deliver_in_old_configuration(core: Core) -> int:
     """
     ordering = core.ordering
     contiguous = min(ordering.window.contiguous_from(ordering.high_delivered), ordering.old_high)
+    confirmed_up_to = core.membership.recovery.confirmed_up_to
     while ordering.high_delivered < contiguous:
         message = ordering.window.get(ordering.high_delivered + 1)
-        if message is None or (
-            message.guarantee == GUARANTEE_SAFE and ordering.high_delivered >= ordering.old_safe_up_to
-        ):
+        if message is None or (message.guarantee == GUARANTEE_SAFE and message.seq > confirmed_up_to):
             break
         ordering.high_delivered += 1
         if message.guarantee != GUARANTEE_APPOINTMENT:

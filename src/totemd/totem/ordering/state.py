@@ -55,7 +55,6 @@ class Ordering:
         # The last installed ring, while another one is being formed
         self.old_aru = 0
         self.old_high = 0
-        self.old_safe_up_to = 0
         # Retransmission
         self.miss_counts: dict[int, int] = {}
         self.unserved: dict[int, tuple[float, int]] = {}
@@ -227,7 +226,7 @@ class Ordering:
 
     def save(self) -> None:
         """Save the last installed ring's aru and other message sequence numbers, for use in recovery."""
-        self.old_aru, self.old_high, self.old_safe_up_to = self.aru, self.high, self.safe_up_to
+        self.old_aru, self.old_high = self.aru, self.high
 
     def restore(self) -> None:
         """Restore the last installed ring's aru and highest message number, after recovery on a new ring has failed."""
@@ -253,7 +252,7 @@ class Ordering:
         self.window.release(last_recovered)
         self.high_delivered = last_recovered
         self.withheld_from = NOTHING_WITHHELD
-        self.last_aru = self.safe_up_to = self.old_safe_up_to = 0
+        self.last_aru = self.safe_up_to = 0
         self._forget_requests()
 
     def _forget_requests(self) -> None:

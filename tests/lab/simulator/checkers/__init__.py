@@ -41,6 +41,7 @@ ALL: Final[tuple[Checker, ...]] = (
     Checker("views follow", "CPG-7", groups.views_follow),
     Checker("same views", "CPG-8", groups.same_views),
     Checker("reasons", "CPG-9", groups.reasons),
+    Checker("change comes first", "CPG-12", groups.change_comes_first),
     Checker("one quorate", "VQ-13", quorum.one_quorate),
     Checker("verdict in ring", "VQ-14", quorum.verdict_in_ring),
     Checker("verdict by votes", "VQ-18", quorum.verdict_by_votes),

@@ -20,6 +20,7 @@ from simulator.history import (
     ChangeAnswered,
     Configured,
     Delivered,
+    Departing,
     Ended,
     Event,
     GroupChanged,
@@ -287,7 +288,7 @@ def _note(story: IncarnationLog, event: Event) -> None:
     elif isinstance(event, Ended):
         story.ended = event
     else:
-        assert isinstance(event, Synchronized | QuorumChanged | Measured | VersionInForce | ChangeAnswered)
+        assert isinstance(event, Departing | Synchronized | QuorumChanged | Measured | VersionInForce | ChangeAnswered)
 
 
 def _deliver(story: IncarnationLog, span: Span, event: Delivered) -> None:

@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from simulator.checkers.checker import Finding
 from simulator.checkers.chronicle import IncarnationLog, IndexedHistory, Span
-from simulator.history import Configured, Delivered, GroupChanged, Limits, MessageId, Process, Synchronized
+from simulator.history import Configured, Delivered, Departing, GroupChanged, Limits, MessageId, Process, Synchronized
 from totemd.ids import NodeId, RingId
 from totemd.totem.api import MembershipKind
 
@@ -107,6 +107,50 @@ def _wrong_reasons(story: IncarnationLog, event: GroupChanged, stayed: set[NodeI
     for nodeid, pid, word in event.joined:
         if (word == "nodeup") is (stayed is None):
             yield f"{where}: process {(nodeid, pid)} joined the group with the wrong reason {word!r}", event.time
+
+
+def change_comes_first(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
+    """Check that a client hears of a change before the old ring's last messages, such as unconfirmed SAFE ones.
+
+    At each delivery, the members that the client knows must be exactly the group's processes in the current
+    configuration, regular or transitional. Clients that move to the next ring together must know the same members.
+    """
+    # With "safe delivery", it follows that the nodes of all those members have a SAFE message.
+    together: dict[tuple[RingId, MessageId], tuple[View, IncarnationLog]] = {}
+    for story in chronicle.stories.values():
+        if story.node not in limits.native:
+            continue
+        for span, event, departing, absent in _deliveries_with_departures(story):
+            where = f"{story.node_label} delivered message {event.message}"
+            if departing != absent:
+                text = (
+                    f"{where} when the members {sorted(absent)} were outside its configuration, "
+                    f"but its client had been told that of {sorted(departing)}"
+                )
+                yield text, event.time
+            if span.following is None:
+                continue
+            known, other = together.setdefault((span.following.ring, event.message), (departing, story))
+            if known != departing:
+                text = f"{where} after the departure of {sorted(departing)}, but {other} after that of {sorted(known)}"
+                yield text, event.time
+
+
+def _deliveries_with_departures(story: IncarnationLog) -> Iterator[tuple[Span, Delivered, View, View]]:
+    """Yield each delivery with the members that were reported as departing, and those outside the configuration."""
+    view: View = frozenset()
+    departing: View = frozenset()
+    for span in story.spans:
+        absent: tuple[NodeId, ...] = ()
+        for event in span.events:
+            if isinstance(event, GroupChanged):
+                view, departing = frozenset(event.members), frozenset()
+            elif isinstance(event, Departing):
+                departing = frozenset(event.processes)
+            elif isinstance(event, Configured):
+                absent = event.left
+            elif isinstance(event, Delivered):
+                yield span, event, departing, frozenset(process for process in view if process[0] in absent)
 
 
 def same_views(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:

@@ -15,6 +15,7 @@ starts with a timestamp (CLOCK_MONOTONIC, seconds):
   R <number>                              the daemon refused it ("try again"), so the number is reused
   D <nodeid> <pid> <life> <number> <safe> <length> <crc32>    delivered
   G <members> <joined> <left>             the group's view: <nodeid>:<pid>[:<reason>],... or -
+  P <processes>                           these members of the view are departing
   C <kind> <rep>.<seq> <members> <joined> <left>    a configuration
   N ...                                   like C, for the daemon's configuration at connection time
   S <rep>.<seq>                           synchronized
@@ -248,7 +249,11 @@ class Life:
                 f"D {event.nodeid} {event.pid} {life} {number} {safe:d} {len(event.data)} {zlib.crc32(event.data):08x}"
             )
         elif isinstance(event, MembersChanged):
-            line(f"G {_processes(event.members)} {_processes(event.joined)} {_processes(event.left)}")
+            view = sorted(event.members + event.departing, key=lambda member: (member.nodeid, member.pid))
+            if event.joined or event.left:
+                line(f"G {_processes(view)} {_processes(event.joined)} {_processes(event.left)}")
+            if event.departing:
+                line(f"P {_processes(event.departing)}")
         elif isinstance(event, Membership):
             lists = f"{_ids(event.members)} {_ids(event.joined)} {_ids(event.left)}"
             line(f"{configuration} {event.kind} {event.ring.rep}.{event.ring.seq} {lists}")

@@ -21,6 +21,7 @@ from simulator.history import (
     Accepted,
     Configured,
     Delivered,
+    Departing,
     End,
     Ended,
     Event,
@@ -244,6 +245,11 @@ def _view(reading: Reading, time: float, words: list[str]) -> Iterator[Event]:
     )
 
 
+def _departing(reading: Reading, time: float, words: list[str]) -> Iterator[Event]:
+    processes = tuple((int(nodeid), int(pid)) for nodeid, pid in _split(words[0]))
+    yield Departing(time, reading.node, reading.life, processes)
+
+
 def _configured(reading: Reading, time: float, words: list[str]) -> Iterator[Event]:
     if not reading.configurations:
         return
@@ -305,6 +311,7 @@ _READERS = {
     "R": _refused,
     "D": _delivered,
     "G": _view,
+    "P": _departing,
     "C": _configured,
     "N": _found,
     "S": _synchronized,
