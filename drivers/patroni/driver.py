@@ -220,7 +220,7 @@ class Observer(threading.Thread):
 
     def _check_leader(self) -> None:
         path = f"{self._directory}/leader"
-        # An outdated read is harmless, because the removal names the version.
+        # The lease is enough here, because the removal names the version.
         key = self._store().leader(path, consistent=False)
         if key != self._key:
             if (key and key.name) != (self._key and self._key.name):

@@ -19,6 +19,7 @@ from totemd.client import (
     Election,
     Leader,
     LeadershipLost,
+    NotCurrent,
     Refused,
     blocking,
     open_files,
@@ -275,7 +276,8 @@ def test_only_a_fault_of_its_own_node_ends_a_leadership():
             while (now := time.monotonic()) and leadership.is_held() and not rival.done():
                 held_at = now
                 time.sleep(0.01)
-            assert election(first, "/leader").leader() is None
+            with pytest.raises(NotCurrent):
+                election(first, "/leader").leader()
         token, won_at = rival.result()
         assert token > leadership.token
         assert won_at > held_at + 1

@@ -262,7 +262,7 @@ def test_the_volumes_of_the_previous_release_open(hosts, image, released_image):
     for host, option in zip(hosts, options, strict=True):
         host.shell(f"docker rm --volumes sea; {RUN} {option} --detach --name sea {image}")
         wait("health", lambda host=host: is_healthy(host))
-        assert ctl(host, "files get /old") == "from the previous release"
+        assert ctl(host, "files get --stale /old") == "from the previous release"
         host.shell("docker stop sea")
     for host in hosts:
         host.shell("docker start sea")

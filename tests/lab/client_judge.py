@@ -229,7 +229,7 @@ class Judge(RuleBasedStateMachine):
 
     def differences(self, files):
         """Return how the store differs from the claims. They may differ briefly."""
-        locks = {lock.name: lock for lock in files.locks()}
+        locks = {lock.name: lock for lock in files.locks(stale=True)}
         found = []
         for name in {claim.name for claim in self.claims.values()}:
             rivals = [claim for claim in self.claims.values() if claim.name == name]
@@ -245,7 +245,7 @@ class Judge(RuleBasedStateMachine):
             elif lock.waiting >= len(rivals):
                 found.append(f"an orphaned waiter: the store has {lock} for {rivals}")
         found += [f"an orphaned lock: {lock}" for lock in locks.values()]
-        leased = {entry.path for entry in files.list("/leased")}
+        leased = {entry.path for entry in files.list("/leased", stale=True)}
         if leased != (expected := {claim.path for claim in self.claims.values() if claim.path}):
             found.append(f"leased files: the store has {leased}, not {expected}")
         return found

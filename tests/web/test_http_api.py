@@ -158,13 +158,14 @@ def test_viewers_read_consistently_and_see_leases(cluster, api, capsys):
 
 
 @pytest.mark.slow
-def test_consistent_reads_fail_while_the_other_replica_is_away(cluster, api):
+def test_reads_fail_while_the_other_replica_is_away(cluster, api):
     api("PUT", "/files/d/lonely", b"x")
     cluster.stores[1].stop()
     try:
         wait_for("the majority is lost", lambda: not cluster.stores[0].is_writable(), 30)
         for path in ("/files/d/lonely", "/files", "/locks"):
-            api("GET", path, role="viewer")
+            assert "allow_stale=true" in api("GET", path, role="viewer", status=503).body["error"]
+            assert api("GET", f"{path}?allow_stale=true", role="viewer").headers["Totemd-Stale"] == "no_majority"
             api("GET", f"{path}?consistent=true", role="viewer", status=503)
     finally:
         cluster.stores[1].start()

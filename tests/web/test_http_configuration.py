@@ -8,6 +8,7 @@ from web_cluster import web_cluster
 from totemd.admin.disasters.backup_file import open_backup
 from totemd.client import blocking, open_files
 from totemd.host.web.settings import KEY, KEY_MARK
+from totemd.redaction import without_secrets
 from totemd.web.api import limits
 from totemd_lab.waiting import wait_for
 
@@ -118,10 +119,14 @@ def test_the_backup_says_that_it_lacks_the_key_of_the_authority(cluster):
 
 
 def test_a_backup_that_may_lack_writes_must_be_asked_for(cluster, tmp_path):
-    cluster.nodes[1].stop()
+    cluster.stores[1].stop()
     assert "allow_stale" in cluster.api("GET", "/backup", status=503).body["error"]
     response = cluster.api("GET", "/backup?allow_stale=true")
     assert "lacking recent writes" in response.headers["Totemd-Warnings"]
     (tmp_path / "backup").write_bytes(response.body)
     with open_backup(tmp_path / "backup") as backup:
         assert backup.manifest.caveat
+    cluster.nodes[1].stop()
+    wait_for("quorum is lost", lambda: not cluster.api("GET", "/status").body["quorate"], 60)
+    assert "may have been revoked" in cluster.api("GET", "/backup?allow_stale=true", status=503).body["error"]
+    assert cluster.api("GET", "/configuration").body["text"] == without_secrets(real_text(cluster))

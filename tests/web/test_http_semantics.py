@@ -518,6 +518,8 @@ def test_without_quorum_reads_are_marked_and_writes_have_one_code(cluster, ask):
     wait_for("quorum is lost", lambda: not cluster.api("GET", "/status").body["quorate"], 60)
     wait_for("the store knows", lambda: cluster.api("GET", "/replicas").body["reason"] == "no_quorum", 60)
     assert {cluster.api("GET", path, status=None).headers["Totemd-Stale"] for path in reads} == {"no_quorum"}
+    for path in ("/files/judged?allow_stale=true", "/files", "/services", "/service-file?allow_stale=true"):
+        assert cluster.api("GET", path, status=503).body["code"] == "no_quorum"
     refused = set()
     for method, target, body, described in routes(cluster):
         if described and method not in ("GET", "OPTIONS") and "shutdown" not in target:

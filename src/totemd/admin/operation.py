@@ -35,6 +35,7 @@ _NODE: Final = Field("Name or id of the node", 1, 255, r"^[^\x00]+$", api_name="
 NodeName: TypeAlias = Annotated[str, _NODE]
 OnNode: TypeAlias = Annotated[str | None, _NODE]
 """The node that an operation with a `node_route` acts on. None means the one that got the request."""
+Stale: TypeAlias = Annotated[bool, Field("Accept data that may be outdated", api_name="allow_stale")]
 Timeout: TypeAlias = Annotated[float, Field("Seconds to wait", local=True)]
 
 

@@ -19,7 +19,8 @@ from totemd.admin.service_units import (
     systemctl,
 )
 from totemd.admin.session import Session
-from totemd.client import Files, open_files
+from totemd.client import Files
+from totemd.client._files import files_at, opened
 from totemd.client.errors import TotemdClientError
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
 from totemd.host import container
@@ -142,7 +143,7 @@ def put_aside(state: Path) -> None:
 
 def connect_store() -> Files:
     """Connect to this node's totemd-files process with a short timeout. Raise TotemdClientError on failure."""
-    return open_files(name="totemctl", timeout_s=REPLY_TIMEOUT_S)
+    return opened(files_at(None, "totemctl", REPLY_TIMEOUT_S))
 
 
 def wait_until_counted(config: str | Path, timeout_s: float = COUNTED_TIMEOUT_S) -> bool:

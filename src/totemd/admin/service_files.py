@@ -5,7 +5,7 @@ from typing import Annotated, Final, TypeAlias
 
 from totemd.admin import services
 from totemd.admin.errors import CommandError
-from totemd.admin.operation import Declaration, Field, Name, operation
+from totemd.admin.operation import Declaration, Field, Name, Stale, operation
 from totemd.admin.service_watch import await_definitions, node_names
 from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
@@ -60,12 +60,13 @@ class AppliedServices:
 
 @operation(Declaration("Export the services", "service export", route="GET /service-file", right="files_get"))
 def export_services(
-    session: Session, name: Annotated[str | None, Field("The only service to export", 1, 255)] = None
+    session: Session,
+    name: Annotated[str | None, Field("The only service to export", 1, 255)] = None,
+    stale: Stale = False,
 ) -> ExportedServices:
     """Get the settings of all services, or of one, as TOML, without live state or the files of guests and agents."""
-    if not session.store.status()["writable"]:
-        session.warn("this node lacks quorum or writable shared files, so the settings may be out of date")
-    else:
+    session.check_current(stale)
+    if session.store.status()["writable"]:
         try:
             session.store.barrier()
         except Refused as error:

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+STALE_WARNING: Final = "this node's data may be outdated: {}"
+
 _SERVICE_RIGHTS: Final = ("service_change", "service_steer")
 
 
@@ -85,8 +87,18 @@ class Session(ExitStack):
 
     @cached_property
     def store(self) -> "Files":
-        """The client of totemd-files. It connects at its first request."""
+        """The client of totemd-files. It connects at its first request.
+
+        It also reads without quorum, for diagnosis and recovery. An operation that shows files calls `check_current`.
+        """
         return self.connect_store(blocking.ANSWER_TIMEOUT_S)
+
+    def check_current(self, stale: bool) -> None:
+        """Raise NotCurrent if this node's replica may be outdated. With `stale`, warn instead."""
+        from totemd.client import _plans
+
+        if reason := self.store._run_plan(_plans.check_current(stale=stale)):
+            self.warn(STALE_WARNING.format(reason))
 
     def connect_store(self, timeout_s: float) -> "Files":
         """Return a further client of totemd-files, which waits `timeout_s` for each reply."""
@@ -95,7 +107,7 @@ class Session(ExitStack):
 
         def connect(within_s: float = timeout_s) -> BlockingConnection:
             with ExitStack() as on_error:
-                protocol = ClientProtocol(self._name, TOTEMD_FILES)
+                protocol = ClientProtocol(self._name, TOTEMD_FILES.for_client(checks_reads=False))
                 connection = connected(BlockingConnection, self.store_socket, protocol, within_s)
                 on_error.callback(connection.close)
                 self._log_in(connection)

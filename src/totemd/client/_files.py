@@ -20,7 +20,7 @@ from totemd.client._plans import ANSWER_S, LEASE_S, RETRY_DELAY_S, Plan, Step, r
 from totemd.client._update import UPDATE_TIMEOUT_S, FileUpdate, Function, update
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
-from totemd.client.protocol import ClientProtocol
+from totemd.client.protocol import ClientProtocol, unchecked
 from totemd.client.requests import Request
 from totemd.client.sockets import reset_after_fork, this_process
 
@@ -44,8 +44,13 @@ def open_files(
 
     `wait_s` is how long to wait for a totemd-files that has not started yet (None: without limit).
     """
+    found = Files(connector(path, name, timeout_s, checks_reads=True), timeout_s)
+    return opened(found, wait_s)
+
+
+def opened(found: "Files", wait_s: float | None = 0.0) -> "Files":
+    """Connect a client, waiting up to `wait_s` for totemd-files to start, and return it. Raise CannotConnect."""
     arrival = Arrival(wait_s)
-    found = files_at(path, name, timeout_s)
     while True:
         try:
             found.open()
@@ -55,14 +60,23 @@ def open_files(
 
 
 def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> "Files":
-    """Return a client for the shared files that connects on its first request. The arguments are those of
-    `open_files`."""
+    """Return a client for totemd's own programs, which connects on its first request.
+
+    Its plain reads also work without quorum. Whoever needs current data uses `consistent` or a barrier.
+    """
     return Files(connector(path, name, timeout_s), timeout_s)
 
 
-def connector(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S, role: str = "") -> Open:
+def connector(
+    path: str | os.PathLike[str] | None,
+    name: str,
+    timeout_s: float = ANSWER_S,
+    role: str = "",
+    *,
+    checks_reads: bool = False,
+) -> Open:
     """Return a function that opens a connection to totemd-files."""
-    where, end = address(path, TOTEMD_FILES), TOTEMD_FILES.with_role(role)
+    where, end = address(path, TOTEMD_FILES), TOTEMD_FILES.for_client(role, checks_reads=checks_reads)
     return lambda within_s=timeout_s: connected(BlockingConnection, where, ClientProtocol(name, end), within_s)
 
 
@@ -127,7 +141,7 @@ class Files(Closing):
             connection = self._connection
             if connection is None or not connection._is_idle():
                 # A new connection would silently lack the token's identity, or the snapshot.
-                continues_copy = request.do == "files_copy" and request.arguments != {"begin": True}
+                continues_copy = request.do == "files_copy" and "stale" not in request.arguments
                 connection = self._connected(must_be_same=self._is_authenticated or continues_copy)
             if request.do == "authenticate":
                 self._is_authenticated = True
@@ -178,20 +192,22 @@ class Files(Closing):
     values = answered(files.values)
     set_value = answered(files.set_value)
 
-    def list(self, path: str | int = "/", *, whole: bool = False, consistent: bool = False) -> tuple[FileEntry, ...]:
+    def list(
+        self, path: str | int = "/", *, whole: bool = False, consistent: bool = False, stale: bool = False
+    ) -> tuple[FileEntry, ...]:
         """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively.
 
-        A long listing is fetched in pages, and `consistent` (see `get`) applies to each. `read_tree` gives a snapshot.
+        A long listing is fetched in pages, and the options of `get` apply to each. `read_tree` gives a snapshot.
         """
-        return self._run_plan(_plans.entries(path, whole=whole, consistent=consistent))
+        return self._run_plan(_plans.entries(path, whole=whole, consistent=consistent, stale=stale))
 
-    def read_tree(self, path: str | int = "/", *, consistent: bool = False) -> FileTree:
+    def read_tree(self, path: str | int = "/", *, consistent: bool = False, stale: bool = False) -> FileTree:
         """Return `path` and everything below it, with the files' contents, at one version.
 
-        What the user may not read has no `data`, or is not entered. `consistent` is as for `get`. To follow later
+        What the user may not read has no `data`, or is not entered. The options are those of `get`. To follow later
         changes, pass the result's `version` to `watch` as `since`.
         """
-        return self._run_plan(_plans.read_tree(path, consistent=consistent))
+        return self._run_plan(_plans.read_tree(path, consistent=consistent, stale=stale))
 
     def update(
         self, path: str, function: Function, *, mode: int | None = None, timeout_s: float | None = UPDATE_TIMEOUT_S
@@ -207,15 +223,17 @@ class Files(Closing):
         # Other threads keep their turns, since no step depends on the connection of the one before.
         return _plans.run(update(path, function, mode, timeout_s), self._perform)
 
-    def cache(self, path: str, *, stale_after_s: float = STALE_AFTER_S) -> Cache:
+    def cache(self, path: str, *, stale_after_s: float = STALE_AFTER_S, stale: bool = False) -> Cache:
         """Keep the files at and below `path` in memory: `with files.cache("/web") as cache`.
 
         `cache.snapshot()` then returns them all at one version, and says whether it is stale: that is, whether it may
         lack writes that are older than `stale_after_s`. The cache reconnects by itself. `path` need not exist.
-        """
-        return Cache(self._connect, path, stale_after_s)
 
-    def copy(self) -> Iterator[FileEntry]:
+        Opening the cache raises NotCurrent as `get` does, unless `stale` is set.
+        """
+        return Cache(self._connect, path, stale_after_s, stale=stale)
+
+    def copy(self, *, stale: bool = False) -> Iterator[FileEntry]:
         """Yield a consistent copy of the whole replicated file system, including file contents. Requires root.
 
         Directories and symbolic links are included. Each directory comes before its entries.
@@ -233,7 +251,7 @@ class Files(Closing):
 
         more = True
         while more:
-            part, more = call(files.copy_entries(begin=not found))
+            part, more = call(files.copy_entries(begin=not found, stale=stale))
             found.update((entry.ident, (entry, parent)) for entry, parent in part)
         paths: dict[int, str] = {}
         for ident in found:
@@ -249,27 +267,28 @@ class Files(Closing):
                 yield replace(placed[ident], data=data)
             begin, more = False, contents.more
 
-    def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
+    def old_at(self, path: str, time_ns: int, *, stale: bool = False) -> tuple[OldVersion, ...]:
         """Return the old versions of the entries at or below `path` that were changed or removed after `time_ns`.
 
         Each version shows a file, directory or link as it was at that wall-clock time. Requires root.
         """
-        return self._run_plan(_plans.old_at(path, time_ns))
+        return self._run_plan(_plans.old_at(path, time_ns, stale=stale))
 
-    def locks(self, *, consistent: bool = False) -> tuple[HeldLock, ...]:
-        """Return the locks that are currently held. `consistent` is as for `get`."""
-        return self._run_plan(_plans.locks(consistent=consistent))
+    def locks(self, *, consistent: bool = False, stale: bool = False) -> tuple[HeldLock, ...]:
+        """Return the locks that are currently held. The options are those of `get`."""
+        return self._run_plan(_plans.locks(consistent=consistent, stale=stale))
 
-    def watch(self, path: str = "/", *, since: int | None = None) -> "Watch":
+    def watch(self, path: str = "/", *, since: int | None = None, stale: bool = False) -> "Watch":
         """Watch for changes at or below `path`, from now on or after version `since`.
 
-        To miss no change, start the watch first and then read the current state.
+        To miss no change, start the watch first and then read the current state. Starting raises NotCurrent as
+        `get` does, unless `stale` is set. A running watch outlasts a loss of quorum.
 
             with files.watch("/web") as changes:
                 for change in changes:
                     ...
         """
-        return Watch(self._connect, path, since)
+        return Watch(self._connect, path, since, stale=stale)
 
     def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float | None = 0.0, renew: bool = True) -> Lock:
         """Hold a cluster-wide exclusive lock: `with files.lock("web") as lock`.
@@ -314,7 +333,7 @@ class Watch(Closing):
     which means that everything must be read again.
     """
 
-    def __init__(self, connect: Open, path: str, since: int | None) -> None:
+    def __init__(self, connect: Open, path: str, since: int | None, *, stale: bool = False) -> None:
         self.version = since
         """The sequence number of the file system change up to which this stream of changes has been read.
 
@@ -325,17 +344,17 @@ class Watch(Closing):
         self._closed = False
         self._forked()
         reset_after_fork(self)
-        self._begin()
+        self._begin(files.watch(path, since=since, stale=stale))
 
     def _forked(self) -> None:
         self._mutex = threading.RLock()
         self._changes: Subscription[FileChange] | None = None
 
-    def _begin(self) -> Subscription[FileChange]:
+    def _begin(self, request: Request[int]) -> Subscription[FileChange]:
         connection = self._connect()
         try:
             changes: Subscription[FileChange] = Subscription(connection)
-            version = connection.call(files.watch(self._path, since=self.version), changes)
+            version = connection.call(request, changes)
             if self.version is None:
                 self.version = version
             self._changes = changes
@@ -355,7 +374,7 @@ class Watch(Closing):
             changes = None
             try:
                 with self._mutex:
-                    changes = self._changes or self._begin()
+                    changes = self._changes or self._begin(unchecked(files.watch(self._path, since=self.version)))
                 change = changes.next_event(left_s)
             except (ConnectionLost, CannotConnect):
                 with self._mutex:

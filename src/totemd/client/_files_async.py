@@ -3,7 +3,7 @@
 import os
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 import anyio
 
@@ -21,6 +21,7 @@ from totemd.client._plans import LEASE_S, Plan, Step, reply_timeout_s
 from totemd.client._update import UPDATE_TIMEOUT_S, FileUpdate, Function, update
 from totemd.client.errors import CannotConnect, ConnectionLost, NotSent
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
+from totemd.client.protocol import unchecked
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
 from totemd.client.sockets import this_process
@@ -35,8 +36,8 @@ class AsyncWatch(Subscription[FileChange]):
     which means that everything must be read again.
     """
 
-    def __init__(self, client: "AsyncFiles", path: str, since: int | None) -> None:
-        super().__init__(client._backlog, files.watch(path, since=since))
+    def __init__(self, client: "AsyncFiles", path: str, since: int | None, *, stale: bool = False) -> None:
+        super().__init__(client._backlog, files.watch(path, since=since, stale=stale))
         self._path = path
 
     def _begun(self, value: object) -> None:
@@ -58,7 +59,7 @@ class AsyncWatch(Subscription[FileChange]):
             self._resume_from(event.version)
 
     def _resume_from(self, version: int) -> None:
-        self._begin = files.watch(self._path, since=version)
+        self._begin = unchecked(files.watch(self._path, since=version))
 
 
 class AsyncFiles(BaseClient):
@@ -68,10 +69,17 @@ class AsyncFiles(BaseClient):
     Later requests wait for the client to reconnect.
     """
 
-    def __init__(self, path: str | os.PathLike[str], name: str, *, reconnect: bool, role: str = "") -> None:
-        self._server = TOTEMD_FILES.with_role(role)
+    def __init__(
+        self, path: str | os.PathLike[str], name: str, *, reconnect: bool, role: str = "", checks_reads: bool = False
+    ) -> None:
+        """Without `checks_reads`, plain reads also work without quorum, as totemd's own programs need."""
+        self._server = TOTEMD_FILES.for_client(role, checks_reads=checks_reads)
         super().__init__(path, name, reconnect=reconnect)
         self._keeper = Keeper(connector(path, name))
+
+    def _own(self) -> AbstractAsyncContextManager[Self]:
+        checks_reads = self._server.checks_reads
+        return connected(type(self)(self._path, self._name, reconnect=self._reconnect, checks_reads=checks_reads))
 
     async def call(self, request: Request[T]) -> T:
         """Internal: send a request from `totemd.client.files` and return its reply."""
@@ -128,21 +136,21 @@ class AsyncFiles(BaseClient):
     set_value = awaited(files.set_value)
 
     async def list(
-        self, path: str | int = "/", *, whole: bool = False, consistent: bool = False
+        self, path: str | int = "/", *, whole: bool = False, consistent: bool = False, stale: bool = False
     ) -> tuple[FileEntry, ...]:
         """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively.
 
-        A long listing is fetched in pages, and `consistent` (see `get`) applies to each. `read_tree` gives a snapshot.
+        A long listing is fetched in pages, and the options of `get` apply to each. `read_tree` gives a snapshot.
         """
-        return await self._run_plan(_plans.entries(path, whole=whole, consistent=consistent))
+        return await self._run_plan(_plans.entries(path, whole=whole, consistent=consistent, stale=stale))
 
-    async def read_tree(self, path: str | int = "/", *, consistent: bool = False) -> FileTree:
+    async def read_tree(self, path: str | int = "/", *, consistent: bool = False, stale: bool = False) -> FileTree:
         """Return `path` and everything below it, with the files' contents, at one version.
 
-        What the user may not read has no `data`, or is not entered. `consistent` is as for `get`. To follow later
+        What the user may not read has no `data`, or is not entered. The options are those of `get`. To follow later
         changes, pass the result's `version` to `watch` as `since`.
         """
-        return await self._run_plan(_plans.read_tree(path, consistent=consistent))
+        return await self._run_plan(_plans.read_tree(path, consistent=consistent, stale=stale))
 
     async def update(
         self, path: str, function: Function, *, mode: int | None = None, timeout_s: float | None = UPDATE_TIMEOUT_S
@@ -157,35 +165,44 @@ class AsyncFiles(BaseClient):
         """
         return await self._run_plan(update(path, function, mode, timeout_s))
 
-    def cache(self, path: str, *, stale_after_s: float = STALE_AFTER_S) -> AbstractAsyncContextManager[AsyncCache]:
+    def cache(
+        self, path: str, *, stale_after_s: float = STALE_AFTER_S, stale: bool = False
+    ) -> AbstractAsyncContextManager[AsyncCache]:
         """Keep the files at and below `path` in memory: `async with files.cache("/web") as cache`.
 
         `cache.snapshot()` then returns them all at one version, and says whether it is stale: that is, whether it may
         lack writes that are older than `stale_after_s`. The cache reconnects by itself. `path` need not exist.
-        """
-        return caching(lambda: connected(AsyncFiles(self._path, self._name, reconnect=False)), path, stale_after_s)
 
-    async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
+        Opening the cache raises NotCurrent as `get` does, unless `stale` is set.
+        """
+        return caching(
+            lambda: connected(AsyncFiles(self._path, self._name, reconnect=False)), path, stale_after_s, stale=stale
+        )
+
+    async def old_at(self, path: str, time_ns: int, *, stale: bool = False) -> tuple[OldVersion, ...]:
         """Return the old versions of the entries at or below `path` that were changed or removed after `time_ns`.
 
         Each version shows a file, directory or link as it was at that wall-clock time. Requires root.
         """
-        return await self._run_plan(_plans.old_at(path, time_ns))
+        return await self._run_plan(_plans.old_at(path, time_ns, stale=stale))
 
-    async def locks(self, *, consistent: bool = False) -> tuple[HeldLock, ...]:
-        """Return the locks that are currently held. `consistent` is as for `get`."""
-        return await self._run_plan(_plans.locks(consistent=consistent))
+    async def locks(self, *, consistent: bool = False, stale: bool = False) -> tuple[HeldLock, ...]:
+        """Return the locks that are currently held. The options are those of `get`."""
+        return await self._run_plan(_plans.locks(consistent=consistent, stale=stale))
 
-    def watch(self, path: str = "/", *, since: int | None = None) -> AbstractAsyncContextManager[AsyncWatch]:
+    def watch(
+        self, path: str = "/", *, since: int | None = None, stale: bool = False
+    ) -> AbstractAsyncContextManager[AsyncWatch]:
         """Watch for changes at or below `path`, from now on or after version `since`.
 
-        To miss no change, start the watch first and then read the current state.
+        To miss no change, start the watch first and then read the current state. Starting raises NotCurrent as
+        `get` does, unless `stale` is set. A running watch outlasts a loss of quorum.
 
             async with files.watch("/web") as changes:
                 async for change in changes:
                     ...
         """
-        return self._subscribed(AsyncWatch(self, path, since))
+        return self._subscribed(AsyncWatch(self, path, since, stale=stale))
 
     def lock(
         self, name: str, *, lease_s: float = LEASE_S, wait_s: float | None = 0.0, renew: bool = True
@@ -216,6 +233,11 @@ class AsyncFiles(BaseClient):
         return self._keeper
 
 
+def files_async_at(path: str | os.PathLike[str] | None, name: str) -> AbstractAsyncContextManager[AsyncFiles]:
+    """Like `open_files_async`, for totemd's own code: plain reads also work without quorum."""
+    return connected(AsyncFiles(address(path, TOTEMD_FILES), name, reconnect=True))
+
+
 @asynccontextmanager
 async def open_files_async(
     path: str | os.PathLike[str] | None = None, *, name: str = "python", wait_s: float | None = 0.0
@@ -227,7 +249,7 @@ async def open_files_async(
     connected, the client reconnects automatically.
     """
     arrival = Arrival(wait_s)
-    client = AsyncFiles(address(path, TOTEMD_FILES), name, reconnect=True)
+    client = AsyncFiles(address(path, TOTEMD_FILES), name, reconnect=True, checks_reads=True)
     try:
         async with AsyncExitStack() as stack:
             while True:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Final, TypeAlias, TypeVar
 
 from totemd.client import files
-from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
+from totemd.client.errors import CannotConnect, ConnectionLost, NotCurrent, Refused, TotemdClientError
 from totemd.client.files import FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.requests import Request
 from totemd.record import record
@@ -89,27 +89,41 @@ async def run_async(plan: Plan[T], perform: Callable[[Step], Awaitable[object]])
         return result
 
 
-def entries(path: str | int, *, whole: bool, consistent: bool = False) -> Plan[tuple[FileEntry, ...]]:
+def check_current(*, stale: bool) -> Plan[str]:
+    """Raise NotCurrent if the replica may be outdated. With `stale`, return why instead, or else "".
+
+    This also works on a connection that does not check reads. Its later reads are at least as new.
+    """
+    text: str = yield files.why_stale()
+    if text and not stale:
+        raise NotCurrent("no_quorum", text)
+    return text
+
+
+def entries(
+    path: str | int, *, whole: bool, consistent: bool = False, stale: bool = False
+) -> Plan[tuple[FileEntry, ...]]:
     """List a directory, sending one request per page of results. With `whole`, recurse into subdirectories."""
     found: list[FileEntry] = []
     while True:
-        part = yield files.entries(path, whole=whole, after=found[-1].path if found else "", consistent=consistent)
+        after = found[-1].path if found else ""
+        part = yield files.entries(path, whole=whole, after=after, consistent=consistent, stale=stale)
         found += part.entries
         if not part.more:
             return tuple(found)
 
 
-def read_tree(path: str | int, *, consistent: bool) -> Plan[FileTree]:
+def read_tree(path: str | int, *, consistent: bool, stale: bool = False) -> Plan[FileTree]:
     """Read a subtree with its contents, sending one request per page of the store's snapshot."""
-    first, cursor = yield files.tree_part(path, consistent=consistent)
+    first, cursor = yield files.tree_part(path, consistent=consistent, stale=stale)
     found = list(first.entries)
     while cursor:
         part, cursor = yield files.tree_part(path, cursor=cursor)
         found += part.entries
-    return FileTree(first.version, tuple(found))
+    return FileTree(first.version, tuple(found), first.stale)
 
 
-def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
+def old_at(path: str, time_ns: int, *, stale: bool = False) -> Plan[tuple[OldVersion, ...]]:
     """List the versions that files had at the time `time_ns`, for the files at or below `path`.
 
     Only files that have since been changed or removed are included.
@@ -117,18 +131,18 @@ def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
     found: list[OldVersion] = []
     after, more = "", True
     while more:
-        part = yield files.old_at(path, time_ns, after)
+        part = yield files.old_at(path, time_ns, after, stale=stale)
         found += part.versions
         after, more = part.after, part.more
     return tuple(found)
 
 
-def locks(*, consistent: bool = False) -> Plan[tuple[HeldLock, ...]]:
+def locks(*, consistent: bool = False, stale: bool = False) -> Plan[tuple[HeldLock, ...]]:
     """Fetch all locks that are currently held."""
     found: list[HeldLock] = []
     more = True
     while more:
-        part = yield files.lock_list(found[-1].name if found else "", consistent=consistent)
+        part = yield files.lock_list(found[-1].name if found else "", consistent=consistent, stale=stale)
         found += part.locks
         more = part.more
     return tuple(found)

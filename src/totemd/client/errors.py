@@ -8,6 +8,7 @@ TotemdClientError
 +-- ProtocolError       the peer does not speak this version of the native socket protocol
 +-- Refused             the daemon answered one request with an error code; the connection stays open
 |   +-- Rejected        the request had no effect
+|   |   +-- NotCurrent  a read was refused, because this node may have outdated data
 |   |   +-- TryAgain    retry later: the send queue is full or the members are synchronizing
 |   +-- Incomplete      a part of a change of the configuration has taken effect, or still may
 |   +-- Undecided       the outcome of a write to the shared files is not known yet
@@ -92,6 +93,13 @@ class Refused(TotemdClientError):
 
 class Rejected(Refused, NotApplied):
     """A request was refused and had no effect."""
+
+
+class NotCurrent(Rejected):
+    """A read was refused, because this node has no quorum or its replica has not caught up. The code is "no_quorum"."""
+
+    def __str__(self) -> str:
+        return f"{super().__str__()}; pass stale=True to read this node's data, which may be outdated"
 
 
 class TryAgain(Rejected):

@@ -13,7 +13,7 @@ raises `NotApplied`, whose `code` gives the reason:
 
 - not_found, exists, access, full, too_big;
 - conflict: an entry does not have the expected version, or a lock is not held with the expected token;
-- no_quorum, busy: try again later;
+- no_quorum, busy: try again later; a read that raises `NotCurrent` can also be repeated with `stale=True`;
 - not_supported: a node runs a release that is too old for the request.
 
 Other codes are possible. After `Undecided` or `ConnectionLost`, a write may have been applied: ask `outcome`.
@@ -80,6 +80,8 @@ class FileEntry:
     """The token of the lease or lock with which this file vanishes; 0 for a permanent file."""
     secret: bool = False
     """Whether API tokens are denied the content of this file, or of the files below this directory."""
+    stale: str = field(default="", compare=False)
+    """After a read with `stale=True`, why the result may be outdated, such as "no_quorum"; empty if it is current."""
 
 
 @record
@@ -91,6 +93,8 @@ class FileTree:
 
     version: int
     entries: tuple[FileEntry, ...]
+    stale: str = field(default="", compare=False)
+    """After a read with `stale=True`, why the result may be outdated, such as "no_quorum"; empty if it is current."""
 
 
 class Held(Protocol):
@@ -279,6 +283,8 @@ class HeldLock:
     lease_ms: int
     nodeid: int
     waiting: int
+    stale: str = field(default="", compare=False)
+    """After a read with `stale=True`, why the result may be outdated, such as "no_quorum"; empty if it is current."""
 
 
 @record
@@ -315,7 +321,8 @@ class LockPart:
     more: bool
 
 
-_ENTRY_FIELDS: Final = len(fields(FileEntry))
+_ENTRY_FIELDS: Final = len(fields(FileEntry)) - 1
+"""The fields in a row of `files_read`. The reply has `stale` only once."""
 
 
 def _record(record_class: type[T], value: object) -> T:
@@ -333,6 +340,14 @@ def _record(record_class: type[T], value: object) -> T:
 
 def _records(record_class: type[T], value: object, name: str) -> tuple[T, ...]:
     return tuple(_record(record_class, one) for one in records.as_map(value).get(name, ()))
+
+
+def _marked_records(record_class: type[T], value: object, name: str) -> tuple[T, ...]:
+    """Like `_records`, and give each the reply's `stale`."""
+    reply = records.as_map(value)
+    if "stale" not in reply:
+        return _records(record_class, value, name)
+    return tuple(_record(record_class, {**one, "stale": reply["stale"]}) for one in reply.get(name, ()))
 
 
 def _field(value: object, name: str) -> Any:
@@ -393,15 +408,24 @@ def survey(*, routine: bool = False) -> Request[dict[str, Any]]:
     return Request("files_survey", {"routine": routine}, records.as_map)
 
 
-def _read(do: str, arguments: dict[str, object], decode: Callable[[object], T], consistent: bool) -> Request[T]:
+def _read(
+    do: str, arguments: dict[str, object], decode: Callable[[object], T], consistent: bool, stale: bool
+) -> Request[T]:
     if not consistent:
-        return Request(do, arguments, decode)
+        return Request(do, {**arguments, "stale": stale}, decode)
+    if stale:
+        raise ValueError("a read cannot be both consistent and stale")
     return Request(do, {**arguments, "consistent": True, "timeout_s": TIMEOUT_S}, decode)
 
 
-def stat(path: str | int, *, consistent: bool = False) -> Request[FileEntry]:
-    """Return the metadata of a file, directory or link, without its content. `consistent` is as for `get`."""
-    return _read("files_stat", {"path": path}, _entry, consistent)
+def stat(path: str | int, *, consistent: bool = False, stale: bool = False) -> Request[FileEntry]:
+    """Return the metadata of a file, directory or link, without its content. The options are those of `get`."""
+    return _read("files_stat", {"path": path}, _entry, consistent, stale)
+
+
+def why_stale() -> Request[str]:
+    """Return a sentence that says why this node's replica may be outdated, or "" if it is current."""
+    return Request("files_stat", {"path": "/", "stale": True}, lambda value: records.as_map(value).get("why", ""))
 
 
 def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
@@ -412,16 +436,21 @@ def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
     return Request("files_stat", {"path": path}, lambda value: (_entry(value), records.as_map(value).get("file_bytes")))
 
 
-def get(path: str | int, *, consistent: bool = False) -> Request[FileEntry]:
+def get(path: str | int, *, consistent: bool = False, stale: bool = False) -> Request[FileEntry]:
     """Return a file's metadata and content.
 
-    A plain read shows committed data, which may be outdated on a node that is cut off. With `consistent`, the read is
-    linearizable, and such a node raises NotApplied ("no_quorum" or "busy") instead.
+    A read shows committed data, and asks no other node. It raises NotCurrent if this node has no quorum, or its replica
+    has not caught up. With `stale`, it then returns what the replica has, and the result's `stale` gives the reason.
+
+    With `consistent`, the read is linearizable: it asks a majority of the replicas, or raises NotApplied ("no_quorum"
+    or "busy").
     """
-    return _read("files_get", {"path": path}, _file, consistent)
+    return _read("files_get", {"path": path}, _file, consistent, stale)
 
 
-def tree_part(path: str | int = "/", *, consistent: bool = False, cursor: int = 0) -> Request[tuple[FileTree, int]]:
+def tree_part(
+    path: str | int = "/", *, consistent: bool = False, stale: bool = False, cursor: int = 0
+) -> Request[tuple[FileTree, int]]:
     """Return one page of a subtree with its contents, and the `cursor` for the next page (0 after the last)."""
 
     def decode(value: object) -> tuple[FileTree, int]:
@@ -433,22 +462,26 @@ def tree_part(path: str | int = "/", *, consistent: bool = False, cursor: int = 
             found = tuple(starmap(FileEntry, rows))
         except (TypeError, KeyError) as error:
             raise ProtocolError(f"malformed reply from totemd-files: {error}") from None
-        return FileTree(_version(value), found), int(_field(value, "cursor"))
+        return FileTree(_version(value), found, records.as_map(value).get("stale", "")), int(_field(value, "cursor"))
 
-    arguments: dict[str, object] = {"path": path, "cursor": cursor} if cursor else {"path": path}
-    return _read("files_read", arguments, decode, consistent)
+    if cursor:
+        # The snapshot was checked when it was taken.
+        return Request("files_read", {"path": path, "cursor": cursor}, decode)
+    return _read("files_read", {"path": path}, decode, consistent, stale)
 
 
-def entries(path: str | int = "/", *, whole: bool = False, after: str = "", consistent: bool = False) -> Request[Part]:
+def entries(
+    path: str | int = "/", *, whole: bool = False, after: str = "", consistent: bool = False, stale: bool = False
+) -> Request[Part]:
     """Return one page of a directory listing, starting after the path `after`. With `whole`, list recursively."""
 
     def decode(value: object) -> Part:
-        return Part(_records(FileEntry, value, "entries"), _version(value), bool(_field(value, "more")))
+        return Part(_marked_records(FileEntry, value, "entries"), _version(value), bool(_field(value, "more")))
 
-    return _read("files_list", {"path": path, "whole": whole, "after": after}, decode, consistent)
+    return _read("files_list", {"path": path, "whole": whole, "after": after}, decode, consistent, stale)
 
 
-def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
+def copy_entries(*, begin: bool, stale: bool = False) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
     """List a snapshot of the whole replicated file system, one page per call, for making a consistent copy.
 
     `begin=True` takes a new snapshot and returns its first page; `begin=False` returns the next page.
@@ -461,7 +494,7 @@ def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], .
         found = _field(value, "entries")
         return tuple((_entry(one), int(_field(one, "parent"))) for one in found), bool(_field(value, "more"))
 
-    return Request("files_copy", {"begin": begin}, decode)
+    return Request("files_copy", {"begin": True, "stale": stale} if begin else {"begin": False}, decode)
 
 
 def copy_contents(*, begin: bool) -> Request[Contents]:
@@ -607,21 +640,21 @@ def outcome(change: str, *, timeout_s: float = TIMEOUT_S) -> Request[ChangeState
     return Request("files_outcome", {"name": change, "timeout_s": timeout_s}, lambda value: _record(ChangeState, value))
 
 
-def watch(path: str = "/", *, since: int | None = None) -> Request[int]:
+def watch(path: str = "/", *, since: int | None = None, stale: bool = False) -> Request[int]:
     """Subscribe to file changes at or below `path`, and return the file system's current version.
 
     The version is a counter of all changes. Pass an earlier version as `since` to first receive the changes made after
     it.
     """
-    return Request("files_watch", {"path": path, "since": since}, _version)
+    return Request("files_watch", {"path": path, "since": since, "stale": stale}, _version)
 
 
-def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
+def old_versions(path: str, *, stale: bool = False) -> Request[tuple[OldVersion, ...]]:
     """Return the earlier versions of a file, or the former entries of a directory, newest first.
 
-    Each node keeps its own history, for two weeks.
+    Each node keeps its own history, for two weeks. `stale` is as for `get`.
     """
-    return Request("files_old", {"path": path}, lambda value: _records(OldVersion, value, "versions"))
+    return Request("files_old", {"path": path, "stale": stale}, lambda value: _records(OldVersion, value, "versions"))
 
 
 def author(path: str, version: int) -> Request[str]:
@@ -634,7 +667,7 @@ def author(path: str, version: int) -> Request[str]:
     return Request("files_old", {"path": path}, read)
 
 
-def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
+def old_at(path: str, time_ns: int, after: str = "", *, stale: bool = False) -> Request[OldPart]:
     """List the old versions that files at or below `path` had at the wall-clock time `time_ns`.
 
     Only files that have since been changed or removed are listed. Returns one page. To get the next page, call again
@@ -646,12 +679,13 @@ def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
             _records(OldVersion, value, "versions"), str(_field(value, "after")), bool(_field(value, "more"))
         )
 
-    return Request("files_old_at", {"path": path, "time_ns": time_ns, "after": after}, decode)
+    return Request("files_old_at", {"path": path, "time_ns": time_ns, "after": after, "stale": stale}, decode)
 
 
-def old_content(path: str, version: int) -> Request[bytes]:
+def old_content(path: str, version: int, *, stale: bool = False) -> Request[bytes]:
     """Return the content of an earlier version of a file, or the target of an earlier version of a link."""
-    return Request("files_old_get", {"path": path, "version": version}, lambda value: bytes(_field(value, "data")))
+    wanted = {"path": path, "version": version, "stale": stale}
+    return Request("files_old_get", wanted, lambda value: bytes(_field(value, "data")))
 
 
 def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
@@ -814,10 +848,10 @@ def lock_release(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Requ
     return Request("lock_release", {"name": name, "token": token, "timeout_s": timeout_s}, records.nothing)
 
 
-def lock_list(after: str = "", *, consistent: bool = False) -> Request[LockPart]:
+def lock_list(after: str = "", *, consistent: bool = False, stale: bool = False) -> Request[LockPart]:
     """Return one page of the held locks, sorted by name and starting after the name `after`."""
 
     def decode(value: object) -> LockPart:
-        return LockPart(_records(HeldLock, value, "locks"), bool(_field(value, "more")))
+        return LockPart(_marked_records(HeldLock, value, "locks"), bool(_field(value, "more")))
 
-    return _read("lock_list", {"after": after}, decode, consistent)
+    return _read("lock_list", {"after": after}, decode, consistent, stale)

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from contextvars import ContextVar
 from copy import copy
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 from totemd.client._liveness import KEEPALIVE, Liveness
 from totemd.client._login import login_name
@@ -16,6 +16,7 @@ from totemd.client.errors import (
     ConnectionLost,
     CutOff,
     Incomplete,
+    NotCurrent,
     ProtocolError,
     Refused,
     Rejected,
@@ -30,6 +31,8 @@ from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
 
+T = TypeVar("T")
+
 PROTOCOL_VERSION: Final = 1
 
 COMMAND_CLIENT: Final = "totemctl"
@@ -37,6 +40,9 @@ COMMAND_CLIENT: Final = "totemctl"
 
 # One vote is needed and none is present, so an application that compares the counts sees no quorum either.
 _NO_QUORUM: Final = QuorumStatus(quorate=False, ring=NO_RING, expected_votes=0, total_votes=0, quorum=1, nodes=())
+
+STALE_READS: Final = "stale_reads"
+"""The feature of a totemd-files that takes the argument `stale`. Release 0.6 lacks it."""
 
 POST: Final = 0
 """The request id of every fire-and-forget request ("post"). The daemon replies to those only on error."""
@@ -60,8 +66,10 @@ class ServerInfo:
     """The socket's send buffer size; 0 keeps the system default."""
     role: str = ""
     """The role that the client declares to this server."""
+    checks_reads: bool = True
+    """False for totemd's own programs that must work without quorum. They read whatever the replica has."""
 
-    def with_role(self, role: str) -> "ServerInfo":
+    def for_client(self, role: str = "", *, checks_reads: bool) -> "ServerInfo":
         """Return the same server, for a client that declares `role`."""
         return ServerInfo(
             self.program,
@@ -72,6 +80,7 @@ class ServerInfo:
             self.decode_event,
             self.buffer_bytes,
             role,
+            checks_reads,
         )
 
 
@@ -193,6 +202,10 @@ class ClientProtocol:
         """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if it is too large."""
         request_id = self._next_id
         self._next_id += 1
+        if "stale" in request.arguments:
+            is_known = self.welcome is not None and STALE_READS in self.welcome.features
+            if not is_known or not (self.end.checks_reads or request.arguments["stale"]):
+                request = unchecked(request)
         if self._liveness is not None:
             if request.do == "track":
                 self._liveness.add(request_id)
@@ -328,6 +341,13 @@ class ClientProtocol:
         return Pushed(of, event, size_bytes + EVENT_COST_BYTES)
 
 
+def unchecked(request: Request[T]) -> Request[T]:
+    """Return a read that is answered from the replica as it is, without asking whether that is current."""
+    arguments = dict(request.arguments)
+    arguments.pop("stale", None)
+    return Request(request.do, arguments, request.decode)
+
+
 def _encode(request_id: int, request: Request[Any]) -> bytes:
     try:
         return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
@@ -342,6 +362,8 @@ def _error(value: object) -> Refused:
     if not isinstance(value, dict):
         raise ProtocolError(f"malformed error reply: expected a map, got {type(value).__name__}")
     code, message = str(value.get("code", "unknown")), str(value.get("message", ""))
+    if value.get("detail") == "stale":
+        return NotCurrent(code, message)
     error = Incomplete(code, message) if value.get("incomplete") else refusal(code, message, value.get("change"))
     error.detail = str(value.get("detail", ""))
     return error

@@ -429,6 +429,7 @@ class Node:
             keepalives=Keepalives(self.service_host("MAIN"), self._failure_timeout_s),
             history=None if self.reporter is None else self.reporter.history,
         )
+        self.api.quorum_left_s = self.voting.quorum_left_s
         self.api.witness = self.witness
         self.api.questions = self.questions
         self.api.programs = Programs(self.service_host("ASK"), self.questions, self._trusts_ring)

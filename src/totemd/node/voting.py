@@ -139,6 +139,22 @@ class NodeVoting:
         members = self._context.members
         return not self._context.barred and self.suffice(members if self._granted is None else self._granted)
 
+    def quorum_left_s(self) -> float:
+        """Return for how long the grants that this node holds keep it quorate; inf if its quorum needs none.
+
+        This goes by the clock, so it is right even if the timer that ends the lease is overdue.
+        """
+        detector = self._ring.core.detector
+        if self._votequorum is None:
+            return inf
+        counted = set(detector.lease.members if self._granted is None else self._granted)
+        expiries = sorted((until, nodeid) for nodeid, until in detector.lease.held_until().items() if nodeid in counted)
+        for until, nodeid in expiries:
+            counted.remove(nodeid)
+            if not self._votequorum.lease_suffices(counted):
+                return max(0.0, until - self._context.now)
+        return inf
+
     def bar(self, reason: str) -> None:
         """Give up quorum, and with it all locks and services, for `reason`. An empty reason lifts the bar."""
         self._context.barred = reason

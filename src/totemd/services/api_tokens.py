@@ -234,16 +234,19 @@ class ApiTokens:
             return ttl_s
         return max(1, min(ttl_s, int(self.expiry(token) - self._unix_time())))
 
-    def check_quorum(self, token: StoredToken) -> None:
-        """Refuse the API `token` with ServiceError (BUSY) if this node has no quorum.
+    def may_be_revoked(self, token: StoredToken) -> bool:
+        """Return whether this node may have missed the revocation of `token`, because it has no quorum.
 
-        A node without quorum might have missed the token's revocation. Web login tokens are exempt, because they exist
-        only on this node.
+        Web login tokens are exempt, because they exist only on this node.
         """
-        if not token.session and not self._host.has_quorum:
+        return not token.session and not self._host.has_quorum
+
+    def check_quorum(self, token: StoredToken) -> None:
+        """Refuse the API `token` with ServiceError (BUSY) if it may have been revoked."""
+        if self.may_be_revoked(token):
             raise ServiceError(
                 Code.BUSY,
-                "this node has no quorum, so API tokens grant only read access; "
+                "this node has no quorum, so API tokens grant only read access to its status; "
                 "use totemctl on the node, which needs no API token",
             )
 

@@ -110,6 +110,7 @@ async def daemon_as(caller: Caller, daemon_socket: str | None) -> AsyncIterator[
 async def store_as(caller: Caller) -> AsyncIterator[AsyncFiles]:
     """Connect to totemd-files with the role of the caller's API token."""
     secret = caller.secret()
-    async with connected(AsyncFiles(socket_path(None, TOTEMD_FILES), CLIENT_NAME, reconnect=False)) as store:
+    client = AsyncFiles(socket_path(None, TOTEMD_FILES), CLIENT_NAME, reconnect=False, checks_reads=True)
+    async with connected(client) as store:
         await store.call(authenticate(secret))
         yield store

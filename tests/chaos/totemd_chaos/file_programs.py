@@ -5,16 +5,18 @@ import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import cycle, permutations, product
 from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any
 
-from totemd.client import Files, Refused, TotemdClientError, Undecided, files, open_files
+from totemd.client import Files, NotCurrent, Refused, TotemdClientError, Undecided, blocking, files, open_files
+from totemd.client.records import Status
 from totemd.client.requests import Request
 from totemd_chaos.file_histories import Clash, Doubt, Freed, Histories, Kept, Lost, Put, Took
+from totemd_chaos.file_leases import DefaultRead, Standing, absences, judged, violations
 from totemd_chaos.file_reads import Reads, identity
 from totemd_chaos.file_views import Read, View
 from totemd_lab.judges.linearizable import Call
@@ -30,6 +32,9 @@ PATIENCE_S = 3.0
 
 ANSWER_S = 10.0
 """Extra time allowed for a reply from a stalled store."""
+
+REPORT_S = 0.1
+"""The interval at which each daemon is asked for its quorum."""
 
 LEASE_S = 1.5
 SIZES = (*(0,) * 80, *(3_000,) * 19, 300_000)
@@ -58,6 +63,7 @@ class Site:
     ends: threading.Event
     may_write: threading.Event
     """Cleared while a node is being cut off, so that only its Racers ask for the token."""
+    default_reads: list[DefaultRead] = field(default_factory=list)
 
 
 class Program(threading.Thread):
@@ -203,13 +209,48 @@ def read_consistently(site: Site, store: Files, how: str, path: str) -> Read:
 
 
 class Reader(Program):
-    """Reads from the local replica in every way. It never writes, so it goes on without quorum."""
+    """Reads from the local replica in every way. With `stale` it goes on without quorum."""
 
     def work(self, store: Files) -> None:
         site = self._site
         how = site.reads.choose(self._random, consistent=False)
-        found, version = site.reads.read(store, how, self._random.choice(site.reads.paths), consistent=False)
+        path = self._random.choice(site.reads.paths)
+        began = time.monotonic()
+        succeeded = True
+        try:
+            found, version = site.reads.read(store, how, path, consistent=False)
+        except NotCurrent:
+            succeeded = False
+        site.default_reads.append(DefaultRead(how, site.node, began, time.monotonic(), succeeded))
+        if not succeeded:
+            found, version = site.reads.read(store, how, path, consistent=False, stale=True)
         site.histories.views.append(View(how, site.node, time.monotonic(), found, version))
+
+
+class QuorumReporter(threading.Thread):
+    """Notes a daemon's ring and quorum at short intervals, until `ends` is set."""
+
+    def __init__(self, node: int, socket: Path, ends: threading.Event) -> None:
+        super().__init__(name=f"quorum {node}", daemon=True)
+        self.standings: list[Standing] = []
+        self._node = node
+        self._socket = socket
+        self._ends = ends
+
+    def run(self) -> None:
+        while not self._ends.wait(REPORT_S):
+            with suppress(TotemdClientError), blocking.connect(self._socket, timeout_s=ANSWER_S) as daemon:
+                while not self._ends.wait(REPORT_S):
+                    began = time.monotonic()
+                    status = daemon.status()
+                    if not status.syncing:
+                        self._note(began, status)
+
+    def _note(self, began: float, status: Status) -> None:
+        members = frozenset(member.nodeid for member in status.members)
+        has_votes = status.votes.total >= status.votes.quorum
+        standing = Standing(self._node, began, time.monotonic(), status.ring, members, status.quorate, has_votes)
+        self.standings.append(standing)
 
 
 class Watcher(Program):
@@ -281,8 +322,11 @@ class Locker(Program):
 class FilePrograms:
     """Runs the clients on each node until `end` is called."""
 
-    def __init__(self, sockets: Mapping[int, Path], tag: str) -> None:
-        """Work below `/tag`, which must be new."""
+    def __init__(self, sockets: Mapping[int, Path], tag: str, daemons: Mapping[int, Path], *, has_leases: bool) -> None:
+        """Work below `/tag`, which must be new. `sockets` are those of the stores."""
+        self.reads_without_quorum = 0
+        """The number of default reads that had to fail. `end` sets it."""
+        self._has_leases = has_leases
         self.histories = Histories()
         self._top = f"/{tag}"
         self._receipts = f"{self._top}/receipts"
@@ -304,7 +348,8 @@ class FilePrograms:
         self._programs: list[Program] = [*self._early.values(), *self._late.values()]
         for site, kind in product(self._sites, (Writer, Reader, Watcher, Locker)):
             self._programs.append(kind(site, f"{tag} {kind.__name__} {site.node}"))
-        for program in self._programs:
+        self._reporters = [QuorumReporter(node, socket, self._ends) for node, socket in daemons.items()]
+        for program in (*self._programs, *self._reporters):
             program.start()
 
     @contextmanager
@@ -342,12 +387,19 @@ class FilePrograms:
         except TotemdClientError as error:
             faults += [*self._stop(), f"files: after the faults: {error}"]
             self.histories.resolve_until(*self._newest_receipts())
-        return [*faults, *self.histories.judge()]
+        return [*faults, *self.histories.judge(), *self._reads_without_lease()]
+
+    def _reads_without_lease(self) -> Iterator[str]:
+        standings = [one for reporter in self._reporters for one in reporter.standings]
+        periods = list(absences(standings, [site.node for site in self._sites], has_leases=self._has_leases))
+        found = list(judged([read for site in self._sites for read in site.default_reads], periods))
+        self.reads_without_quorum = len(found)
+        return violations(found)
 
     def _read_receipts(self, store: Files) -> tuple[int, dict[str, Read]]:
         """Return a version up to which the replica has all writes, and its receipts."""
-        entries = store.list(self._receipts)
-        receipts = [store.get(entry.path) for entry in entries]
+        entries = store.list(self._receipts, stale=True)
+        receipts = [store.get(entry.path, stale=True) for entry in entries]
         version = max((entry.version + 1 for entry in entries), default=0)
         return version, {one.path: Read((one.data or b"").decode(), one.version) for one in receipts}
 

@@ -28,19 +28,21 @@ class Reads:
         kinds = [how for how in WEIGHTS if not (consistent and how == "copy")]
         return random.choices(kinds, [WEIGHTS[how] for how in kinds])[0]
 
-    def read(self, store: Files, how: str, path: str, *, consistent: bool) -> tuple[dict[str, Read], int]:
+    def read(
+        self, store: Files, how: str, path: str, *, consistent: bool, stale: bool = False
+    ) -> tuple[dict[str, Read], int]:
         """Read `path`, or all files if that kind of read does. Also return the reply's version, or 0 without one."""
         match how:
             case "list":
-                part = store.call(files.entries(self.directory, consistent=consistent))
+                part = store.call(files.entries(self.directory, consistent=consistent, stale=stale))
                 return self._all(part.entries), part.version
             case "read_tree":
-                tree = store.read_tree(self.directory, consistent=consistent)
+                tree = store.read_tree(self.directory, consistent=consistent, stale=stale)
                 return self._all(tree.entries), tree.version
             case "copy":
-                return self._all(store.copy()), 0
+                return self._all(store.copy(stale=stale)), 0
         try:
-            entry = (store.get if how == "get" else store.stat)(path, consistent=consistent)
+            entry = (store.get if how == "get" else store.stat)(path, consistent=consistent, stale=stale)
         except Refused as error:
             if error.code != "not_found":
                 raise

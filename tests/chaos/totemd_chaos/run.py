@@ -26,6 +26,7 @@ from totemd_chaos.stores import differences
 from totemd_lab.configuration import RingSettings, write_key
 from totemd_lab.faults import busy_cpus
 from totemd_lab.judges.recordings import Recordings, read_recordings
+from totemd_lab.namespaces import TotemdNode
 from totemd_lab.places import LabError
 from totemd_lab.waiting import wait_until
 
@@ -148,7 +149,9 @@ class Run:
         paths = ring.start_recorders(f"-{number}", number * LIVES_PER_ROUND)
         sockets = {nodeid: store.socket for nodeid, store in ring.stores.items()}
         try:
-            programs = FilePrograms(sockets, f"{plan.seed}-{number}")
+            daemons = {node.nodeid: node.socket for node in ring.lab.nodes if isinstance(node, TotemdNode)}
+            has_leases = len(daemons) == len(ring.lab.nodes)
+            programs = FilePrograms(sockets, f"{plan.seed}-{number}", daemons, has_leases=has_leases)
             recipes = RecipePrograms(sockets, f"/{plan.seed}-{number}-recipes")
         except TotemdClientError as error:
             raise LabError(f"the files cannot be changed before round {number + 1}: {error}") from None
@@ -218,6 +221,7 @@ class Run:
         found = programs.end()
         one.asked, one.unanswered = programs.histories.count()
         self._progress(f"files and locks: judged {one.asked} answers and {len(programs.histories.views)} reads")
+        self._progress(f"default reads: judged {programs.reads_without_quorum} on nodes without quorum")
         one.views = dict(Counter(view.how for view in programs.histories.views))
         found += recipes.end()
         one.recipes = dict(recipes.tally)

@@ -429,9 +429,9 @@ def test_verify_releases_its_lock_once_quorum_is_back(lonely, files, monkeypatch
     monkeypatch.setattr(verification, "findings", lose_quorum)
     with pytest.raises(Refused, match="interrupted"):
         files.verify()
-    assert len(files.locks()) == 1
+    assert len(files.locks(stale=True)) == 1
     lonely.set_quorate(True)
-    assert wait_until(lambda: not files.locks(), 10)
+    assert wait_until(lambda: not files.locks(stale=True), 10)
 
 
 def test_the_log_needs_no_quorum(lonely, files, told, capsys):
@@ -467,15 +467,31 @@ def test_recursive_get_does_not_follow_local_links(told, files, tmp_path):
     assert (tmp_path / "out/web/empty").exists()
 
 
-def test_backup_without_quorum_warns(told, lonely, files, tmp_path, capsys):
+def test_backup_without_quorum_needs_stale_and_a_new_file(told, lonely, files, tmp_path, capsys):
     fill(files)
     assert told("backup", tmp_path / "a.tar")["current"]
     lonely.set_quorate(False)
     assert wait_until(lambda: files.status()["reason"] == "no_quorum", 5)
-    assert main(["--json", "files", "backup", str(tmp_path / "a.tar")]) == 0
+    status, text = failed(capsys, "backup", tmp_path / "b.tar")
+    assert (status, "add --stale" in text, (tmp_path / "b.tar").exists()) == (2, True, False)
+    assert "refusing to replace" in failed(capsys, "backup", "--stale", tmp_path / "a.tar")[1]
+    assert main(["--json", "files", "backup", "--stale", str(tmp_path / "b.tar")]) == 0
     out, err = capsys.readouterr()
     assert not json.loads(out)["current"]
     assert "may lack recent writes: the cluster has no quorum" in err
+
+
+@pytest.mark.parametrize(
+    "words", [["get", "/a"], ["cat", "/a"], ["ls"], ["locks"], ["old", "/a"], ["du"], ["quota"]], ids=" ".join
+)
+def test_a_read_without_quorum_needs_stale(lonely, files, capsys, words):
+    files.put("/a", b"a")
+    lonely.set_quorate(False)
+    assert wait_until(lambda: files.status()["reason"] == "no_quorum", 5)
+    status, text = failed(capsys, *words)
+    assert (status, "add --stale" in text) == (2, True)
+    assert main(["files", *words, "--stale"]) == 0
+    assert "may be outdated: the cluster has no quorum" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("state", ["empty", "no_store", "other_store", "damaged"])
@@ -489,9 +505,9 @@ def test_a_bad_replica_does_not_replace_an_archive(told, lonely, files, tmp_path
     if state in ("no_store", "other_store"):
         lonely.store.replica.reason = state
     monkeypatch.setattr(Files, "status", lambda self: {**status(self), "damaged": state == "damaged"})
-    assert failed(capsys, "backup", archive)[0] == 1
+    assert failed(capsys, "backup", "--stale", archive)[0] == 1
     assert archive.read_bytes() == good
-    assert main(["files", "backup", str(tmp_path / "new.tar")]) == (state == "no_store")
+    assert main(["files", "backup", "--stale", str(tmp_path / "new.tar")]) == (state == "no_store")
 
 
 @pytest.mark.parametrize(("words", "status"), [(["backup"], 0), (["get", "-r", "/"], 1)])

@@ -678,16 +678,16 @@ def test_clients_are_notified_when_the_store_stops(lonely):
         ask(client, "files_status")
 
 
-def test_without_quorum_changes_are_refused_and_files_are_read(lonely, files):
+def test_without_quorum_changes_are_refused_and_only_stale_reads_work(lonely, files):
     files.put("/a", b"x")
     lonely.set_quorate(False)
     while files.status()["writable"]:
         pass
-    for call in (partial(files.put, "/a", b"y"), files.barrier, partial(files.outcome, "00" * 8 + "-1")):
+    for call in (partial(files.put, "/a", b"y"), files.barrier, partial(files.outcome, "00" * 8 + "-1"), files.list):
         with pytest.raises(Refused) as caught:
             call()
         assert caught.value.code == "no_quorum"
-    assert files.get("/a").data == b"x"
+    assert files.get("/a", stale=True).data == b"x"
 
 
 def test_outcome_of_a_change_can_be_queried(files, lonely):

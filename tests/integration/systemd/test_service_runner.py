@@ -162,7 +162,7 @@ def test_stopping_the_daemon_moves_the_service_first(hosts, command):
     sh(first, command)
     assert not any(parts(first))
     eventually(first, lambda: all(parts(second)))
-    assert "shutting down" in sh(second, "totemctl files get /totemd-services/owners/web")
+    assert "shutting down" in sh(second, "totemctl files get --stale /totemd-services/owners/web")
     sh(first, "systemctl restart totemd")
 
 
@@ -170,7 +170,7 @@ def test_a_host_shutdown_moves_the_service_and_a_removal_leaves_nothing_behind(h
     first, second = hosts
     sh(first, "systemctl enable app.service; systemctl start --no-block --job-mode=replace-irreversibly off.service")
     eventually(first, lambda: (first.out / "off").exists() and all(parts(second)))
-    assert "shutting down" in sh(second, "totemctl files get /totemd-services/owners/web")
+    assert "shutting down" in sh(second, "totemctl files get --stale /totemd-services/owners/web")
     first.kill()
     sh(second, "totemctl service remove web")
     first.start()

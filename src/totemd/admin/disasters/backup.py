@@ -13,13 +13,14 @@ from totemd.admin.disasters.saved_payloads import saved_records
 from totemd.admin.errors import CommandError
 from totemd.admin.files.secret_files import about_withheld, holds_secret, withheld_paths
 from totemd.admin.files.staging import is_staged
-from totemd.admin.operation import Declaration, Field, operation
+from totemd.admin.operation import Declaration, Field, Stale, operation
 from totemd.admin.progress import Progress
 from totemd.admin.service_nodes import reserved_in
 from totemd.admin.session import Session
 from totemd.client import FileEntry, Files
 from totemd.client.blocking import BlockingClient
-from totemd.client.errors import Refused, Undecided
+from totemd.client.errors import NotCurrent, Refused, Undecided
+from totemd.client.files import why_stale
 from totemd.client.records import as_map
 from totemd.client.requests import Request
 from totemd.client.versions import cluster_version
@@ -71,7 +72,9 @@ class Saved:
 
 def why_not_current(files: Files) -> str:
     """Wait until this node's replica has every acknowledged write. Return "" on success, or else the reason."""
-    # The status alone may predate a network partition.
+    if reason := files.call(why_stale()):
+        return reason
+    # A backup can afford to ask the other nodes, which also covers rings without a lease.
     try:
         files.barrier()
     except Undecided:
@@ -79,6 +82,12 @@ def why_not_current(files: Files) -> str:
     except Refused as error:
         return error.message or error.code
     return ""
+
+
+def refuse_outdated(caveat: str, *, stale: bool) -> None:
+    """Raise NotCurrent if a backup has a caveat that the caller has not accepted with `stale`."""
+    if caveat and not stale:
+        raise NotCurrent("no_quorum", f"no backup was written, because it may lack recent writes: {caveat}")
 
 
 class Snapshot:
@@ -152,6 +161,7 @@ class Snapshot:
 def back_up_cluster(
     session: Session,
     output: Annotated[Callable[[Manifest], AbstractContextManager[IO[bytes]]], Field("Opens the output", local=True)],
+    stale: Stale = False,
 ) -> Saved:
     """Save the configuration, the shared files, the services and the API tokens, for `totemctl cluster restore`."""
     withheld = []
@@ -161,6 +171,7 @@ def back_up_cluster(
         snapshot = Snapshot(session.daemon, session.store)
     except (ConfigError, MachineError) as error:
         raise CommandError(f"no backup was written: {error}") from None
+    refuse_outdated(snapshot.manifest.caveat, stale=stale)
     snapshot.manifest = replace(snapshot.manifest, left_out=about_withheld(withheld))
     with output(snapshot.manifest) as out:
         saved = snapshot.write(out, Progress(session.progress))

@@ -11,14 +11,14 @@ from contextlib import AbstractContextManager, suppress
 from functools import lru_cache
 from typing import IO, Annotated, Any, Final, TypeAlias
 
-from totemd.admin.disasters.backup import why_not_current
+from totemd.admin.disasters.backup import refuse_outdated, why_not_current
 from totemd.admin.errors import CommandError
 from totemd.admin.files.origin import Origin
 from totemd.admin.files.paths import unreadable_directories
 from totemd.admin.files.secret_files import about_withheld, withheld_paths
 from totemd.admin.files.sources import SECRET_COMMENT
 from totemd.admin.files.staging import is_staged
-from totemd.admin.operation import Declaration, Field, operation
+from totemd.admin.operation import Declaration, Field, Stale, operation
 from totemd.admin.progress import Progress
 from totemd.admin.service_nodes import (
     Hosts,
@@ -66,7 +66,9 @@ class FilesBackup:
         audit="requested a backup of the shared files",
     )
 )
-def backup_files(session: Session, destination: Annotated[Destination, Field("Archive", local=True)]) -> FilesBackup:
+def backup_files(
+    session: Session, destination: Annotated[Destination, Field("Archive", local=True)], stale: Stale = False
+) -> FilesBackup:
     """Write a consistent snapshot of the shared files to a tar archive, with owners, modes and times."""
     files, unreadable = session.store, list[str]()
     outdated, status = why_not_current(files), files.status()
@@ -76,7 +78,11 @@ def backup_files(session: Session, destination: Annotated[Destination, Field("Ar
             "no backup was written, because this node's replica is empty and other nodes may have newer data "
             f"({outdated}); try another node"
         )
+    warning = _DAMAGED if is_damaged else outdated
+    refuse_outdated(warning, stale=stale)
     problem = "the new backup would contain no files" if is_empty else ""
+    if outdated:
+        problem = f"the new backup may lack recent writes ({outdated})"
     if is_damaged or status["reason"] == "other_store":
         problem = _DAMAGED if is_damaged else "this node's replica belongs to another cluster"
     entries = Progress(session.progress).count("saved", _all_entries(files, unreadable), status["entries"])
@@ -87,7 +93,7 @@ def backup_files(session: Session, destination: Annotated[Destination, Field("Ar
     }
     with destination(problem) as out:
         count, skipped = _write_members(entries, out, comments)
-    if warning := _DAMAGED if is_damaged else outdated:
+    if warning:
         session.warn(f"the backup may lack recent writes: {warning}")
     if not session.is_local and (withheld := withheld_paths(files)):
         session.warn(f"the backup lacks {about_withheld(withheld)}")

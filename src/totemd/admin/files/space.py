@@ -5,7 +5,7 @@ from typing import Annotated, Final, TypeAlias
 from totemd.admin.errors import CommandError
 from totemd.admin.files.changes import FilePath
 from totemd.admin.files.paths import find, normalized
-from totemd.admin.operation import Declaration, Field, operation
+from totemd.admin.operation import Declaration, Field, Stale, operation
 from totemd.admin.session import Session
 from totemd.client import Files
 from totemd.client.errors import Refused
@@ -41,15 +41,17 @@ class DirectoryQuota:
 
 
 @operation(Declaration("Show who uses the space", "files du", route="GET /file-usage", right="files_usage"))
-def show_file_usage(session: Session, path: FilePath = "/", depth: _Depth = 1) -> UsedSpace:
+def show_file_usage(session: Session, path: FilePath = "/", depth: _Depth = 1, stale: Stale = False) -> UsedSpace:
     """Show the bytes and entries below a directory, by subdirectory and by owner."""
+    session.check_current(stale)
     found = session.store.call(usage(path, depth))
     return UsedSpace(found.total, found.directories, found.owners, found.is_cut)
 
 
 @operation(Declaration("List the quotas", "files quota", route="GET /file-quotas", right="files_quota"))
-def list_file_quotas(session: Session) -> tuple[DirectoryUsage, ...]:
+def list_file_quotas(session: Session, stale: Stale = False) -> tuple[DirectoryUsage, ...]:
     """List the directories that have a quota, with their usage."""
+    session.check_current(stale)
     _, stored = _stored(session.store)
     return tuple(_usage(session.store, names, quota) for names, quota in sorted(stored.items()))
 

@@ -9,7 +9,7 @@ from totemd.admin.errors import CommandError
 from totemd.admin.files.changes import FilePath, Version, Written
 from totemd.admin.files.paths import ancestors, find, normalized
 from totemd.admin.files.staging import is_staged
-from totemd.admin.operation import Declaration, operation
+from totemd.admin.operation import Declaration, Stale, operation
 from totemd.admin.session import Session
 from totemd.client import FileEntry, Files, OldVersion
 from totemd.client import files as requests
@@ -36,18 +36,21 @@ class FileDiff:
 
 
 @operation(Declaration("List older versions", "files old PATH", route="GET /file-versions/{path*}", right="files_old"))
-def list_file_versions(session: Session, path: FilePath) -> tuple[OldVersion, ...]:
+def list_file_versions(session: Session, path: FilePath, stale: Stale = False) -> tuple[OldVersion, ...]:
     """List the earlier versions of the files at or below a path, including deleted files, newest first.
 
     Only versions that this node still keeps are listed. `author` is empty if this node did not see who made one.
     """
+    session.check_current(stale)
     return tuple(one for one in session.store.old_versions(path) if not is_staged(one.path))
 
 
-def file_at(files: Files, path: str, version: int | None, *, consistent: bool = False) -> FileEntry:
+def file_at(
+    files: Files, path: str, version: int | None, *, consistent: bool = False, stale: bool = False
+) -> FileEntry:
     """Return a file with its content at `version`, which may be the current one. None means the current one."""
     try:
-        present = files.get(path, consistent=consistent)
+        present = files.get(path, consistent=consistent, stale=stale)
         if version in (None, present.version):
             return present
     except Refused as error:
@@ -73,8 +76,9 @@ def _old(files: Files, path: str, version: int | None) -> OldVersion:
 
 
 @operation(Declaration("Compare versions", "files diff PATH", route="GET /file-diff/{path*}", right="files_old"))
-def diff_file(session: Session, path: FilePath, version: Version, to: Version = 0) -> FileDiff:
+def diff_file(session: Session, path: FilePath, version: Version, to: Version = 0, stale: Stale = False) -> FileDiff:
     """Show what changed in a file between `version` and `to`, by default the current version, and who made each."""
+    session.check_current(stale)
     files = session.store
     before, after = file_at(files, path, version), file_at(files, path, to or None)
     if before.kind != "file" or after.kind != "file":

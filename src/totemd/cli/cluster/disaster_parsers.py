@@ -4,7 +4,7 @@ import argparse
 
 from totemd.cli.cluster.join_parsers import add_address, add_files
 from totemd.cli.services.parsers import add_files_socket
-from totemd.presentation.terminal.command_line import Commands, number, seconds
+from totemd.presentation.terminal.command_line import Commands, add_stale, number, seconds
 
 
 def add(commands: Commands) -> None:
@@ -24,16 +24,17 @@ def _add_backup(commands: Commands) -> None:
         """\
 The backup holds secret files and /private, and only its owner can read it. FILE is replaced atomically.
 
-Without quorum, the command saves what this node has, marks the backup as possibly lacking recent writes, and warns.
-Such a backup never replaces an existing file.
+Without quorum, the command fails. With --stale it saves what this node has, marks the backup as possibly lacking recent
+writes, and warns. Such a backup never replaces an existing file.
 
-Exit status: 0 saved, 1 error, 64 usage error, 130 interrupted.
+Exit status: 0 saved, 1 error, 2 no quorum, 64 usage error, 130 interrupted.
 
 examples:
   totemctl cluster backup /var/backups/sea.backup
   totemctl cluster backup - | gzip | ssh vault 'cat > sea.backup.gz'""",
     )
     backup.add_argument("file", metavar="FILE", help="the file to write, or - for standard output")
+    add_stale(backup)
     add_files_socket(backup)
 
 

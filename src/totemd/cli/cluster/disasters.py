@@ -20,7 +20,7 @@ from totemd.admin.files.times import format_time
 from totemd.admin.progress import Progress
 from totemd.cli.cluster.files import NodeFiles, given_addresses
 from totemd.cli.files.backup import COMPRESSIONS, backup_output
-from totemd.cli.files.command import connected
+from totemd.cli.files.command import connected, reporting_refusals
 from totemd.client import Files
 from totemd.diagnosis.names import counted
 from totemd.errors import MachineError, OperatorError, printable, printable_lines
@@ -54,8 +54,8 @@ def backup(arguments: Namespace) -> int:
         raise CommandError(
             f"a backup is not compressed: name the file without {target.suffix}, or pipe - to a compressor"
         )
-    with local_session(arguments) as session:
-        saved = back_up_cluster(session, partial(_output, target))
+    with local_session(arguments) as session, reporting_refusals():
+        saved = back_up_cluster(session, partial(_output, target), arguments.stale)
     secrets = [
         f"{counted(saved.private_files, 'file')} with secrets and all other shared files, unencrypted",
         f"the hashes of {counted(saved.api_tokens, 'API token')}",

@@ -13,7 +13,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from totemd.admin.service_units import systemctl
-from totemd.client import Files, blocking, open_files
+from totemd.client import Files, blocking
+from totemd.client._files import files_at, opened
 from totemd.client.errors import TotemdClientError
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.round import OVERRIDABLE
@@ -121,7 +122,7 @@ def _catch_up(store: Files) -> None:
 def main() -> None:
     """Print the list. The joining host is in the nodelist by now, so any later unit waits for it (OWN-45)."""
     try:
-        with blocking.connect(name="totemd") as daemon, open_files(name="totemd", wait_s=STORE_WAIT_S) as store:
+        with blocking.connect(name="totemd") as daemon, opened(files_at(None, "totemd"), STORE_WAIT_S) as store:
             _catch_up(store)
             view = Access(daemon, store).view()
     except TotemdClientError as error:

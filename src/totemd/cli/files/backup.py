@@ -40,7 +40,7 @@ COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
 def backup(arguments: Namespace) -> int:
     """Run `totemctl files backup`."""
     with store_session(arguments) as session:
-        done = backup_files(session, partial(_archive, arguments.file))
+        done = backup_files(session, partial(_archive, arguments.file), arguments.stale)
     report_unreadable(done.unreadable)
     if done.left_out:
         print(f"totemctl: skipped {counted(done.left_out, 'file')}: permission denied", file=sys.stderr)

@@ -5,7 +5,7 @@ from typing import Final
 from totemd.cli.files.paths import add_path
 from totemd.cli.files.times import parse_time
 from totemd.presentation.terminal.command_line import FILES_EXIT_HELP as EXIT
-from totemd.presentation.terminal.command_line import Commands, number
+from totemd.presentation.terminal.command_line import Commands, add_stale, number
 
 VERSION: Final = number(1, "version", 2**63 - 1)
 
@@ -29,6 +29,7 @@ does not have every version.
 
 {EXIT}""",
     )
+    add_stale(old)
     add_path(old)
     diff = commands.add(
         "diff",
@@ -37,6 +38,7 @@ does not have every version.
         "Show what changed between two versions of a file, and who made them. Requires root.",
         f"{EXIT}\n\nexample:\n  # Compare version 17 with the current one\n  totemctl files diff /web/nginx.conf 17",
     )
+    add_stale(diff)
     add_path(diff)
     diff.add_argument("old_version", metavar="V", type=VERSION, help="a version, as listed by `totemctl files old`")
     diff.add_argument("to", metavar="W", nargs="?", default=0, type=VERSION, help="the other (default: the current)")
@@ -93,14 +95,15 @@ A backup made by root includes the secrets, so protect it accordingly. Other use
 The archive is compressed if FILE ends in .gz, .bz2 or .xz. Restore it with `totemctl files import`. Leased files
 are left out.
 
-Without quorum, the command saves this node's replica and warns that recent writes may be missing. An empty or damaged
-replica never replaces an archive that has entries.
+Without quorum, the command fails. With --stale it saves this node's replica, and warns that recent writes may be
+missing. Such a backup, or an empty one, never replaces an archive that has entries.
 
 {EXIT}
 
 example:
   totemctl files backup /var/backups/files.tar.gz""",
     )
+    add_stale(backup)
     backup.add_argument("file", metavar="FILE", help="the tar archive to write, or - for standard output")
     import_ = commands.add(
         "import",

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from totemd.admin.session import Session
-from totemd.client import Files
+from totemd.admin.session import STALE_WARNING, Session
+from totemd.client import Files, _plans
 from totemd.client._files import files_at
-from totemd.client.errors import Refused, Undecided
+from totemd.client.errors import NotCurrent, Refused, Undecided
 from totemd.presentation.terminal.command import CommandError, NoQuorumError, print_warning
 from totemd.presentation.terminal.operations import local_session
 
@@ -35,6 +35,8 @@ def reporting_refusals() -> Iterator[None]:
         yield
     except Undecided as error:
         raise UndecidedError(error.message) from None
+    except NotCurrent as error:
+        raise NoQuorumError(f"{error.message}; to use this node's data, which may be outdated, add --stale") from None
     except Refused as error:
         raise _ERRORS.get(error.code, CommandError)(error.message or error.code) from None
 
@@ -47,6 +49,16 @@ def store_session(arguments: Namespace) -> Iterator[Session]:
     # Scripts that parse the JSON of a backup or an import have always had its warnings on standard error.
     for text in session.warnings if arguments.json else ():
         print_warning(text)
+
+
+@contextmanager
+def reading(arguments: Namespace) -> Iterator[Files]:
+    """Like `connected`, for a command that shows files. It fails if they may be outdated, or warns with --stale."""
+    with connected(arguments) as files:
+        is_consistent = vars(arguments).get("consistent")
+        if not is_consistent and (reason := files._run_plan(_plans.check_current(stale=arguments.stale))):
+            print_warning(STALE_WARNING.format(reason))
+        yield files
 
 
 @contextmanager

@@ -6,7 +6,7 @@ from typing import Final
 from totemd.cli.files import backup_parsers
 from totemd.cli.files.paths import MOUNTPOINT, add_path, shared_path
 from totemd.presentation.terminal.command_line import FILES_EXIT_HELP as EXIT
-from totemd.presentation.terminal.command_line import Commands, number, seconds
+from totemd.presentation.terminal.command_line import Commands, add_stale, number, seconds
 
 _VERSION_MAX: Final = 2**63 - 1
 
@@ -53,11 +53,13 @@ def _add_if_version(parser: argparse.ArgumentParser, help_: str) -> None:
     parser.add_argument("--if-version", metavar="V", type=number(0, "version", _VERSION_MAX), help=help_)
 
 
-def _add_consistent(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
+def _add_freshness(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_mutually_exclusive_group()
+    add_stale(group)
+    group.add_argument(
         "--consistent",
         action="store_true",
-        help="confirm with the other nodes that the result is current; fails without quorum",
+        help="confirm with the other nodes that the result is current, instead of relying on this node's lease",
     )
 
 
@@ -75,7 +77,7 @@ example:
     ls = commands.add("ls", "cli.files.reading:ls", "list a directory", epilog=EXIT)
     ls.add_argument("-l", "--long", action="store_true", help="show mode, owner, group, size, time, version and lease")
     ls.add_argument("-r", "-R", "--recursive", action="store_true", help="include subdirectories")
-    _add_consistent(ls)
+    _add_freshness(ls)
     _add_top(ls)
     get = commands.add(
         "get",
@@ -106,13 +108,13 @@ examples:
         type=backup_parsers.VERSION,
         help="get this older version of the file, as listed by `totemctl files old` (requires root)",
     )
-    _add_consistent(get)
+    _add_freshness(get)
     add_path(get)
     get.add_argument("file", metavar="FILE", nargs="?", help="the local destination (default: standard output)")
     # As an alias of `get`, `cat A B` would overwrite the local file B.
     cat = commands.add("cat", "cli.files.reading:get", "print a shared file", epilog=EXIT)
     cat.set_defaults(file=None, recursive=False, version=None)
-    _add_consistent(cat)
+    _add_freshness(cat)
     add_path(cat)
 
 
@@ -123,8 +125,8 @@ def _add_watch(commands: Commands) -> None:
         "print changes, or run a command after them, until Ctrl-C",
         epilog=f"""\
 Each change is printed as one line: version, kind (put, directory, link, removed, renamed or rights) and path. The kind
-`all` means that the individual changes are unknown: reread all watched files. The watch continues across
-restarts of totemd-files.
+`all` means that the individual changes are unknown: reread all watched files. Starting needs quorum or --stale.
+The watch then continues across losses of quorum and restarts of totemd-files.
 
 With --exec, /bin/sh runs COMMAND after each burst of changes, one run at a time. If files change or totemd-files
 restarts while COMMAND is running, it runs again afterwards.
@@ -170,6 +172,7 @@ examples:
     watch.add_argument(
         "--initial", action="store_true", help="also run the --exec command once at the start, before any change"
     )
+    add_stale(watch)
     _add_top(watch)
 
 
@@ -313,6 +316,7 @@ The largest come first. An entry is a file, a directory or a link.
 example:
   totemctl files du /apps --depth 2""",
     )
+    add_stale(du)
     _add_top(du)
     du.add_argument(
         "--depth",
@@ -333,6 +337,7 @@ A quota limits everything below the directory with that path, whoever writes it.
 example:
   totemctl files quota /apps/shop --total 10M --entries 1000""",
     )
+    add_stale(quota)
     quota.add_argument("path", metavar="PATH", nargs="?", type=shared_path, help="directory (default: list all quotas)")
     quota.add_argument("--total", dest="total_bytes", metavar="SIZE", type=_size, help="limit the total size")
     quota.add_argument(
@@ -374,7 +379,7 @@ Exit status: 0 all replicas are equal, 1 they differ or an error occurred, 2 no 
         "text", metavar="TEXT", nargs="?", help="message to add to the cluster log (default: print the log)"
     )
     locks = commands.add("locks", "cli.files.reading:locks", "list the locks and the nodes that hold them", epilog=EXIT)
-    _add_consistent(locks)
+    _add_freshness(locks)
     limits = commands.add(
         "limits",
         "cli.files.changing:limits",

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from totemd.admin.files.versions import diff_file, file_at, list_file_versions
-from totemd.cli.files.command import connected, store_session
+from totemd.cli.files.command import connected, reading, store_session
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.times import format_time
 from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
@@ -113,8 +113,10 @@ def _format_usage(used: int, limit: int) -> str:
 
 def ls(arguments: Namespace) -> int:
     """Run `totemctl files ls`."""
-    with connected(arguments) as files:
-        entries = files.list(arguments.path, whole=arguments.recursive, consistent=arguments.consistent)
+    with reading(arguments) as files:
+        entries = files.list(
+            arguments.path, whole=arguments.recursive, consistent=arguments.consistent, stale=arguments.stale
+        )
     if arguments.json:
         print_json({"entries": entries})
         return 0
@@ -137,7 +139,7 @@ def _long_listing(entry: FileEntry | OldVersion) -> str:
 def get(arguments: Namespace) -> int:
     """Run `totemctl files get`."""
     target = None if arguments.file in (None, "-") else Path(arguments.file)
-    with connected(arguments) as files:
+    with reading(arguments) as files:
         if arguments.recursive:
             if target is None:
                 raise CommandError("-r requires a destination directory: totemctl files get -r PATH DIRECTORY")
@@ -150,7 +152,9 @@ def get(arguments: Namespace) -> int:
                 text = f"skipped {counted(leased, 'leased file')}, because a copy would outlive the lease"
                 print(f"totemctl: {text}", file=sys.stderr)
             return 1 if unreadable else 0
-        entry = file_at(files, arguments.path, arguments.version, consistent=arguments.consistent)
+        entry = file_at(
+            files, arguments.path, arguments.version, consistent=arguments.consistent, stale=arguments.stale
+        )
     data = entry.data or b""
     if target is not None:
         write_file(target, data, local_mode(entry))
@@ -175,7 +179,7 @@ def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
 def old(arguments: Namespace) -> int:
     """Run `totemctl files old`, which lists the older versions of a file or of a directory's contents."""
     with store_session(arguments) as session:
-        versions = list_file_versions(session, arguments.path)
+        versions = list_file_versions(session, arguments.path, arguments.stale)
     if arguments.json:
         print_json({"versions": versions})
         return 0
@@ -190,7 +194,7 @@ def old(arguments: Namespace) -> int:
 def diff(arguments: Namespace) -> int:
     """Run `totemctl files diff`."""
     with store_session(arguments) as session:
-        found = diff_file(session, arguments.path, arguments.old_version, arguments.to)
+        found = diff_file(session, arguments.path, arguments.old_version, arguments.to, arguments.stale)
     if arguments.json:
         print_json(found)
         return 0
@@ -224,8 +228,8 @@ def outcome(arguments: Namespace) -> int:
 
 def locks(arguments: Namespace) -> int:
     """Run `totemctl files locks`."""
-    with connected(arguments) as files:
-        held = files.locks(consistent=arguments.consistent)
+    with reading(arguments) as files:
+        held = files.locks(consistent=arguments.consistent, stale=arguments.stale)
         names = {replica["nodeid"]: replica["name"] for replica in files.status()["copies"]}
     if arguments.json:
         print_json({"locks": held})

@@ -38,7 +38,7 @@ def _show(arguments: Namespace, result: object, text: str) -> int:
 def du(arguments: Namespace) -> int:
     """Run `totemctl files du`."""
     with store_session(arguments) as session:
-        found = space.show_file_usage(session, arguments.path, arguments.depth)
+        found = space.show_file_usage(session, arguments.path, arguments.depth, arguments.stale)
     lines = [_table((found.total, *found.directories)), "", _OWNERS.header()]
     lines += [_OWNERS.row(one.bytes, one.entries, printable(one.owner)) for one in found.owners]
     if found.is_cut:
@@ -56,7 +56,7 @@ def quota(arguments: Namespace) -> int:
         if arguments.clear or has_limits:
             raise WrongUsage("specify the PATH of a directory")
         with store_session(arguments) as session:
-            listed = space.list_file_quotas(session)
+            listed = space.list_file_quotas(session, arguments.stale)
         return _show(arguments, listed, _table(listed) if listed else "No directory has a quota.")
     if arguments.clear:
         limits = 0, 0

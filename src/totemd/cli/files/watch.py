@@ -8,7 +8,7 @@ from argparse import Namespace
 from itertools import islice
 from typing import Final
 
-from totemd.cli.files.command import connected
+from totemd.cli.files.command import reading
 from totemd.client import Files
 from totemd.client._files import Watch
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
@@ -41,7 +41,7 @@ def watch(arguments: Namespace) -> int:
         raise WrongUsage("--initial and --debounce need --exec")
     if arguments.exec is not None and not arguments.exec.strip():
         raise WrongUsage("--exec needs a command to run, but its value is empty")
-    with connected(arguments) as files, files.watch(arguments.path, since=arguments.since) as changes:
+    with reading(arguments) as files, files.watch(arguments.path, since=arguments.since) as changes:
         _warn_of_link(files, arguments.path)
         if arguments.exec is not None:
             return _run_after_changes(arguments, files, changes)

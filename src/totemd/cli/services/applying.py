@@ -40,7 +40,7 @@ _EFFECTS_WITHOUT_NODE: Final = {
 def export(arguments: Namespace) -> int:
     """Run `totemctl service export`."""
     with open_session(arguments) as session:
-        exported = export_services(session, arguments.name)
+        exported = export_services(session, arguments.name, arguments.stale)
     print_result(arguments, exported.toml.removesuffix("\n"), toml=exported.toml, warnings=session.warnings)
     return EXIT_OK
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.cli.services.options import add_acknowledge
 from totemd.cli.services.parsers import SERVICE_EXIT_HELP, TIMEOUT_S, add_files_socket
-from totemd.presentation.terminal.command_line import Commands, seconds
+from totemd.presentation.terminal.command_line import Commands, add_stale, seconds
 
 _APPLY_HELP: Final = f"""\
 The file has a table for each service, with the options of `service add`:
@@ -44,6 +44,7 @@ def add_file_commands(commands: Commands) -> None:
         "as a stop or a move, nor the files of guests and agents, which may hold passwords.",
         "With --json, the file is in `toml`.\n\nexample:\n  totemctl service export",
     )
+    add_stale(export)
     export.add_argument("name", metavar="NAME", nargs="?", help="the service's name (default: all services)")
     diff = commands.add(
         "diff",

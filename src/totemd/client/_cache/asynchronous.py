@@ -28,7 +28,7 @@ class Store(Protocol):
 
 
 Connect: TypeAlias = Callable[[], AbstractAsyncContextManager[Store]]
-"""Opens a client that does not reconnect."""
+"""Opens a client that neither reconnects nor checks reads."""
 
 
 class AsyncCache:
@@ -37,9 +37,9 @@ class AsyncCache:
     Iterating over it yields the current snapshot, and then the latest one after each change, until its block ends.
     """
 
-    def __init__(self, connect: Connect, path: str, stale_after_s: float) -> None:
+    def __init__(self, connect: Connect, path: str, stale_after_s: float, *, stale: bool = False) -> None:
         self._connect = connect
-        self._subtree = Subtree(path, stale_after_s)
+        self._subtree = Subtree(path, stale_after_s, stale=stale)
         self._is_closed = False
         self._error: TotemdClientError | None = None
         """Why the first read has failed."""
@@ -117,9 +117,11 @@ class _Snapshots:
 
 
 @asynccontextmanager
-async def caching(connect: Connect, path: str, stale_after_s: float) -> AsyncIterator[AsyncCache]:
+async def caching(
+    connect: Connect, path: str, stale_after_s: float, *, stale: bool = False
+) -> AsyncIterator[AsyncCache]:
     """Read the subtree, and keep it current during a block."""
-    cache = AsyncCache(connect, path, stale_after_s)
+    cache = AsyncCache(connect, path, stale_after_s, stale=stale)
     try:
         async with in_background(cache._run):
             while not cache._subtree.has_begun:

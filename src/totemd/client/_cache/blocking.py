@@ -12,6 +12,7 @@ from totemd.client._cache.subtree import Snapshot, Subtree
 from totemd.client._plans import RELEASE_TIMEOUT_S, RETRY_DELAY_S, Changes, Step, reply_timeout_s, run
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.files import FileChange
+from totemd.client.protocol import unchecked
 from totemd.client.requests import Request
 from totemd.client.sockets import reset_after_fork, this_process
 
@@ -22,9 +23,9 @@ class Cache(Closing):
     Iterating over it yields the current snapshot, and then the latest one after each change, until `close`.
     """
 
-    def __init__(self, connect: Open, path: str, stale_after_s: float) -> None:
+    def __init__(self, connect: Open, path: str, stale_after_s: float, *, stale: bool = False) -> None:
         self._connect = connect
-        self._subtree = Subtree(path, stale_after_s)
+        self._subtree = Subtree(path, stale_after_s, stale=stale)
         self._is_closed = False
         self._error: Exception | None = None
         """Why the first read has failed."""
@@ -113,12 +114,13 @@ class Cache(Closing):
             if self._is_closed:
                 raise ConnectionLost("this cache was closed")
             watch: Subscription[FileChange] = Subscription(self._connection)
-            self._connection.call(files.watch(self._subtree.path), watch)
+            self._connection.call(unchecked(files.watch(self._subtree.path)), watch)
             run(self._subtree.follow(), partial(self._perform, self._connection, watch))
 
     def _perform(self, connection: BlockingConnection, watch: Subscription[FileChange], step: Step) -> object:
         if isinstance(step, Request):
-            return connection.call(step, timeout_s=reply_timeout_s(step, connection._timeout_s))
+            request = step if step.arguments.get("stale") else unchecked(step)
+            return connection.call(request, timeout_s=reply_timeout_s(step, connection._timeout_s))
         if not isinstance(step, Changes):
             self._pause(step)
             return None

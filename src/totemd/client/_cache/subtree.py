@@ -55,11 +55,12 @@ class Snapshot:
 class Subtree:
     """The state of a cache. One thread or task runs `follow`, and any thread may call `snapshot`."""
 
-    def __init__(self, path: str, stale_after_s: float) -> None:
+    def __init__(self, path: str, stale_after_s: float, *, stale: bool = False) -> None:
         if not (isfinite(stale_after_s) and stale_after_s >= STALE_AFTER_MIN_S):
             raise ValueError(f"stale_after_s must be at least {STALE_AFTER_MIN_S:g} and finite, not {stale_after_s}")
         self.path = "/" + "/".join(name for name in path.split("/") if name not in ("", "."))
         self.stale_after_s = stale_after_s
+        self._may_begin_stale = stale
         self.has_begun = False
         """Whether the subtree has been read, and the first confirmation has been tried."""
         self._state = Snapshot(0, MappingProxyType({}), UNCONFIRMED), -inf
@@ -90,7 +91,12 @@ class Subtree:
         self._state = replace(snapshot, stale=_reason(error)), -inf
 
     def follow(self) -> Plan[None]:
-        """Keep the copy current on one connection, which has just begun to watch `path`. End only with an error."""
+        """Keep the copy current on one connection, which has just begun to watch `path`. End only with an error.
+
+        The connection must not check reads: after the beginning, `Snapshot.stale` says whether they are current.
+        """
+        if not (self.has_begun or self._may_begin_stale):
+            yield from _plans.check_current(stale=False)
         copy = _Copy(self.path)
         yield from copy.read()
         check_at = -inf

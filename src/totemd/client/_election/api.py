@@ -3,7 +3,8 @@
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from typing import Final, Self, TypeVar
 
 import anyio
@@ -92,6 +93,20 @@ class _BaseElection:
         async with in_background(observer.run):
             yield observer
 
+    async def _leader(self, *, stale: bool) -> Leader | None:
+        # This waits for the node to start. Only a read after the check is known to be current.
+        await self._once_started(self._observer)
+        if not (reason := await self._state.why_stale(stale=stale)):
+            async with self._watch() as leaders:
+                leader = await anext(leaders)
+            # The watch also reports None if quorum has been lost meanwhile.
+            if leader is not None or not (reason := await self._state.why_stale(stale=stale)):
+                return leader
+        found, version = await self._state.probe_store()
+        if found is None or not found.owner.instance:
+            return None
+        return Leader(found.value, found.owner.nodeid, found.token or version, reason)
+
     async def _observer(self) -> Observer:
         try:
             _, found, version = await self._state.probe()
@@ -127,13 +142,13 @@ class AsyncElection(_BaseElection):
         """
         return self._campaign(value, timeout_s, cancels=True)
 
-    async def leader(self) -> Leader | None:
-        """Return the current leader, or None if no leader is connected or this node has no quorum.
+    async def leader(self, *, stale: bool = False) -> Leader | None:
+        """Return the current leader, or None if no leader is connected.
 
+        Raises NotCurrent if this node has no quorum. With `stale`, it then returns the last leader that the node knows.
         Raises CannotConnect if totemd or totemd-files cannot be reached within `wait_s`.
         """
-        async with self.watch() as leaders:
-            return await anext(leaders)
+        return await self._leader(stale=stale)
 
     def watch(self) -> AbstractAsyncContextManager[AsyncIterator[Leader | None]]:
         """Watch the election: yield the current leader (or None), and then the new value after each change.
@@ -203,13 +218,14 @@ class Election(_BaseElection):
             yield leadership
             leadership.check()
 
-    def leader(self) -> Leader | None:
-        """Return the current leader, or None if no leader is connected or this node has no quorum.
+    def leader(self, *, stale: bool = False) -> Leader | None:
+        """Return the current leader, or None if no leader is connected.
 
+        Raises NotCurrent if this node has no quorum. With `stale`, it then returns the last leader that the node knows.
         Raises CannotConnect if totemd or totemd-files cannot be reached within `wait_s`.
         """
-        with self.watch() as leaders:
-            return next(leaders)
+        with _in_thread(nullcontext()) as (portal, _):
+            return portal.call(partial(self._leader, stale=stale))
 
     @contextmanager
     def watch(self) -> Iterator[LeaderWatch]:

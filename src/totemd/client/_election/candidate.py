@@ -13,7 +13,7 @@ import anyio
 from totemd.client._background import in_background, run_to_end
 from totemd.client._contending import Follower, poll_lease
 from totemd.client._election.state import CLIENT_NAME, ElectionState
-from totemd.client._files_async import open_files_async
+from totemd.client._files_async import files_async_at
 from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S
 from totemd.client.errors import LeadershipLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.sockets import this_process
@@ -212,7 +212,7 @@ class Candidate:
         """
         # A cancellation has already closed the campaign's own connection, possibly with a claim still under way.
         with suppress(TotemdClientError):
-            async with open_files_async(self._state.files_socket, name=CLIENT_NAME) as store:
+            async with files_async_at(self._state.files_socket, CLIENT_NAME) as store:
                 await store.barrier(timeout_s=RELEASE_TIMEOUT_S)
                 found, version = await self._state.read(store)
                 if found is not None and found.owner == self._me:

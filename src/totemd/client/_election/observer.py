@@ -10,7 +10,7 @@ from totemd.client import files, requests
 from totemd.client._async import open_client
 from totemd.client._contending import Follower
 from totemd.client._election.state import CLIENT_NAME, ElectionState
-from totemd.client._files_async import open_files_async
+from totemd.client._files_async import files_async_at
 from totemd.client.errors import TotemdClientError
 from totemd.client.protocol import inherited
 from totemd.client.records import QuorumStatus
@@ -30,6 +30,8 @@ class Leader:
     value: str
     nodeid: NodeId
     token: int
+    stale: str = ""
+    """After `leader(stale=True)`, why this may be a former leader, such as "no_quorum"; empty if it is current."""
 
 
 class Observer:
@@ -91,7 +93,7 @@ class Observer:
             await self._poll(is_present)
 
     async def _follow_store(self) -> None:
-        async with open_files_async(self._state.files_socket, name=CLIENT_NAME) as store:
+        async with files_async_at(self._state.files_socket, CLIENT_NAME) as store:
             await self._poll(lambda group: store.call(files.candidate_present(group)))
 
     async def _poll(self, is_present: Callable[[bytes], Awaitable[bool]]) -> None:

@@ -12,7 +12,7 @@ from totemd.client import requests
 from totemd.client._address import address
 from totemd.client._async import open_client
 from totemd.client._contending import Socket
-from totemd.client._files_async import AsyncFiles, open_files_async
+from totemd.client._files_async import AsyncFiles, files_async_at, open_files_async
 from totemd.client._plans import ANSWER_S
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Rejected
 from totemd.client.files import ELECTION_GROUPS, TOTEMD_FILES
@@ -43,7 +43,7 @@ class ElectionState:
         with anyio.move_on_after(ANSWER_S):
             async with (
                 open_client(self.socket, name=CLIENT_NAME) as client,
-                open_files_async(self.files_socket, name=CLIENT_NAME) as store,
+                files_async_at(self.files_socket, CLIENT_NAME) as store,
             ):
                 await client._persist(requests.cpg_members(self.prefix))
                 return client.welcome.nodeid, *await self.read(store)
@@ -61,8 +61,13 @@ class ElectionState:
 
     async def probe_store(self) -> tuple[OwnerRecord | None, int]:
         """Read the election's file without asking the daemon."""
-        async with open_files_async(self.files_socket, name=CLIENT_NAME) as store:
+        async with files_async_at(self.files_socket, CLIENT_NAME) as store:
             return await self.read(store)
+
+    async def why_stale(self, *, stale: bool) -> str:
+        """Raise NotCurrent if this node may have missed an election. With `stale`, return the reason's code, or ""."""
+        async with open_files_async(self.files_socket, name=CLIENT_NAME) as store:
+            return (await store.stat("/", stale=stale)).stale
 
     async def read(self, store: AsyncFiles) -> tuple[OwnerRecord | None, int]:
         """Read the shared file that names the election's leader, and return (decoded content, file version).

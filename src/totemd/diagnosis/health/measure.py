@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from totemd.client import blocking
 from totemd.client import files as file_requests
 from totemd.client._decoding import decode
-from totemd.client._files import Files, open_files
+from totemd.client._files import Files, files_at, opened
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
@@ -104,7 +104,7 @@ def measure(
 
 def _with_authority(state: Measured, socket: str | None, timeout_s: float) -> Measured:
     try:
-        with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+        with opened(files_at(socket, CLIENT_NAME, timeout_s)) as files:
             files.stat(SETTINGS)
             text = files.get(AUTHORITY).data or b""
         # Imported here, because the commands must start quickly.
@@ -134,7 +134,7 @@ def _read_outdated_disks() -> tuple[str, ...]:
 def _read_firewall(
     socket: str | None, nodes: tuple[Node, ...], view: View | None, timeout_s: float
 ) -> "tuple[Shared | None, tuple[CutOff, ...]]":
-    with suppress(TotemdClientError), open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+    with suppress(TotemdClientError), opened(files_at(socket, CLIENT_NAME, timeout_s)) as files:
         if not (shared := read_shared(files)).is_enabled:
             return shared, ()
         # Imported here, because the commands must start quickly.
@@ -170,7 +170,7 @@ def _read_services(
     The state is None after an error, or if no service was ever defined. The message is "" if there was no error.
     """
     try:
-        with open_files(store_socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+        with opened(files_at(store_socket, CLIENT_NAME, timeout_s)) as files:
             files.stat(ROOT)
             with blocking.connect(daemon_socket, name=CLIENT_NAME, timeout_s=timeout_s) as daemon:
                 return Access(daemon, files, previous=previous).view(), ""
@@ -244,7 +244,7 @@ def _measure_store(
         return not_applicable(text), None, None
     began = time.monotonic()
     try:
-        with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+        with opened(files_at(socket, CLIENT_NAME, timeout_s)) as files:
             # Start the survey first, so that its timeout runs during the other waits.
             _survey(files, 0.0, routine=routine)
             status = _settled_status(files, timeout_s)

@@ -37,6 +37,13 @@ class FileError(CallerError):
         self.code = code
 
 
+class NotCurrent(FileError):
+    """A read was refused because this node's replica may be outdated. With `stale` it would be answered."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__("no_quorum", text)
+
+
 class OutcomeUnknown(FileError):
     """A file operation may or may not have taken effect. Pass the id `change` to `totemctl files outcome` to find
     out.

@@ -271,6 +271,11 @@ class Replica:
         return self.phase is FETCHING or self.phase is REJOINING
 
     @property
+    def is_up_to_date(self) -> bool:
+        """Whether this replica takes part in a round, and shows all that was committed before that round."""
+        return self.phase is CURRENT and self.reads.shows_earlier_rounds
+
+    @property
     def is_damaged(self) -> bool:
         """Whether this replica has lost writes, and has not caught up since."""
         return self.state.version < self.marks.of(self.identity.copy)

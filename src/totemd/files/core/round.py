@@ -36,7 +36,7 @@ REASONS: Final = {
     "move the replica's database elsewhere, so that this node can copy the files from the cluster",
     "upgrade": "totemd-files on some nodes is too old for the others: upgrade totemd there, and restart totemd-files",
     "exhausted": "the shared files have used up their version numbers: copy the files to a new cluster with "
-    "`totemctl files get -r` and `put -r`, and reset whatever checks fencing tokens",
+    "`totemctl files get -r --stale` and `put -r`, and reset whatever checks fencing tokens",
 }
 """Maps each code for why writes to the shared files are blocked to the explanation shown to users."""
 

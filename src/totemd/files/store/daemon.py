@@ -3,6 +3,7 @@
 Process group and ring events are dispatched immediately and in order. Sending to a group never blocks.
 """
 
+import select
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Self, TypeVar
@@ -133,6 +134,8 @@ class Daemon:
             SHORTAGES.explain(error)
             raise CannotConnect(where, str(error.strerror)) from None
         self._socket.setblocking(False)
+        self._input = select.poll()
+        self._input.register(self._socket, select.POLLIN)
         try:
             self._socket.connect(where)
             readiness.register(self._socket.fileno(), self._on_ready)
@@ -311,6 +314,10 @@ class Daemon:
         self._on_writable()
 
     # Receiving
+
+    def has_input(self) -> bool:
+        """Return whether the daemon has sent something, or closed the connection, and that is not handled yet."""
+        return self.failure is not None or bool(self._input.poll(0))
 
     def _on_ready(self) -> None:
         """Handle a readable or writable socket."""

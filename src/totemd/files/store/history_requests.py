@@ -18,7 +18,17 @@ from totemd.files.store.arguments import (
 )
 from totemd.files.store.database import Database, OldVersion
 from totemd.files.store.history import PastEntry
-from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, SECRET_REFUSAL, Answer, Handler, Request, optional
+from totemd.files.store.requests import (
+    AFTER,
+    KINDS,
+    PART_BYTES,
+    SECRET_REFUSAL,
+    STALE,
+    Answer,
+    Handler,
+    Request,
+    optional,
+)
 from totemd.files.store.secrets.past import SecretPaths
 from totemd.ipc.native.arguments import Argument, Arguments, Kind
 
@@ -188,21 +198,34 @@ def _records(value: object) -> list[tuple[int, int]]:
 _BELOW: Final = Argument("path", TEXT)
 
 HISTORY_REQUESTS: Final = (
-    Request("files_old", (_BELOW,), HistoryRequests.old, waits=True, for_root=True),
+    Request("files_old", (_BELOW, STALE), HistoryRequests.old, waits=True, for_root=True),
     Request(
-        "files_old_at", (_BELOW, Argument("time_ns", NUMBER), AFTER), HistoryRequests.old_at, waits=True, for_root=True
+        "files_old_at",
+        (_BELOW, Argument("time_ns", NUMBER), AFTER, STALE),
+        HistoryRequests.old_at,
+        waits=True,
+        for_root=True,
     ),
-    Request("files_old_get", (_BELOW, Argument("version", NUMBER)), HistoryRequests.old_get, waits=True, for_root=True),
+    Request(
+        "files_old_get",
+        (_BELOW, Argument("version", NUMBER), STALE),
+        HistoryRequests.old_get,
+        waits=True,
+        for_root=True,
+    ),
     Request(
         "files_history",
-        (Argument("time_ns", NUMBER), optional("after", NUMBER, 0), TIMEOUT),
+        (Argument("time_ns", NUMBER), optional("after", NUMBER, 0), TIMEOUT, STALE),
         HistoryRequests.history,
         waits=True,
         for_root=True,
     ),
     Request(
         "files_history_get",
-        (Argument("records", Kind("a list of [record number, file version] pairs from the file history", _records)),),
+        (
+            Argument("records", Kind("a list of [record number, file version] pairs from the file history", _records)),
+            STALE,
+        ),
         HistoryRequests.history_get,
         waits=True,
         for_root=True,

@@ -13,8 +13,9 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from totemd.client.api_tokens import ApiToken
+from totemd.client.protocol import STALE_READS
 from totemd.files.core.entry import PRIVATE, split
-from totemd.files.core.errors import FileError
+from totemd.files.core.errors import FileError, NotCurrent
 from totemd.files.core.kept_marks import KEEPS_GROUPS, with_flag
 from totemd.files.core.messages import INCARNATION_BYTES
 from totemd.files.core.operations import (
@@ -49,11 +50,12 @@ from totemd.files.store.history_requests import HISTORY_REQUESTS
 from totemd.files.store.locks.requests import CANDIDATE_PRESENT, LOCK_REQUESTS, LockRequests
 from totemd.files.store.locks.waits import LockWaits
 from totemd.files.store.outbox import Outbox, Subscription
+from totemd.files.store.reads.freshness import WITHOUT_LEASE
 from totemd.files.store.reads.past_requests import PAST_REQUEST, PastRequests
 from totemd.files.store.reads.requests import READ_REQUESTS, subtree_scope
 from totemd.files.store.reads.requests import entry_map as entry_map
 from totemd.files.store.receipts import LostWrite, Receipts, lost_write
-from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
+from totemd.files.store.requests import PART_BYTES, STALE, Answer, Later, Request, optional
 from totemd.files.store.secrets.marking import (
     Marking,
     Wishes,
@@ -90,8 +92,8 @@ USER_SUBSCRIPTIONS_MAX: Final = 2000
 USERS_SUBSCRIPTIONS_MAX: Final = 10_000
 """The same for all non-root users together."""
 
-READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
-"""Listed in the hello. Release 0.6 reads this; it goes with the next release."""
+READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions", STALE_READS
+"""Listed in the hello. Only release 0.6 reads all but the last; they go with the next release."""
 
 CLOSING_S: Final = 1.0
 """How long a question about a lost write waits for the end of the write's connection."""
@@ -99,9 +101,17 @@ CLOSING_S: Final = 1.0
 CHANGE: Final = "files_change"
 """The protocol name of the client request that writes, renames or removes files."""
 
+WATCH: Final = "files_watch"
+
 _ENCRYPTION_ADVICE: Final = "turn on totem.secauth (the knet transport also accepts totem.crypto_cipher)"
 
+_TOKEN_REFUSAL: Final = (
+    "{}. An API token may have been revoked meanwhile, so it cannot read files here: "
+    "ask another node, or run totemctl with --stale on this one"
+)
+
 Reply: TypeAlias = Callable[[Answer | FileError | BadRequest], None]
+Resume: TypeAlias = Callable[[Callable[[], None]], None]
 
 
 class Interface(LockRequests, PastRequests, WebRequests):
@@ -137,6 +147,8 @@ class Interface(LockRequests, PastRequests, WebRequests):
         self._recent = recent
         self._has_ended = False
         self._watched: dict[int, Subscription] = {}
+        self._unbegun: set[int] = set()
+        """The ids of the watch requests that have not been answered or cancelled yet."""
         self.tasks: trio.Nursery | None = None
         """The trio nursery that runs this client connection's tasks. Cancelling it closes the connection.
 
@@ -166,7 +178,47 @@ class Interface(LockRequests, PastRequests, WebRequests):
 
         Raise FileError or BadRequest if the request is rejected.
         """
-        return request.handle(self, self._check(request, given), ident)
+        arguments = self._check(request, given)
+        if self._is_checked(request, arguments):
+            return self._read_later(request, arguments, ident)
+        return request.handle(self, arguments, ident)
+
+    async def _read_later(self, request: Request, arguments: Arguments, ident: int) -> Answer:
+        mark = await self._await_freshness(arguments)
+        value = request.handle(self, arguments, ident)
+        return self._marked(value if isinstance(value, Mapping) else await value, mark)
+
+    def _marked(self, answer: Answer, reason: str) -> Answer:
+        return {**answer, "stale": reason, "why": self._store.freshness.explain(reason)} if reason else answer
+
+    @property
+    def _may_be_revoked(self) -> bool:
+        """Whether the client has an API token that other nodes can revoke. A web login's exists only on this node."""
+        return self._token is not None and not self._token.session
+
+    def _is_checked(self, request: Request, arguments: Arguments) -> bool:
+        """Return whether a request needs the quorum lease."""
+        return request.is_read and (arguments["stale"] is not None or self._may_be_revoked)
+
+    async def _await_freshness(self, arguments: Arguments) -> str:
+        """Return why the reply to a read is stale, or "". Raise FileError if the client may not have it."""
+        freshness = self._store.freshness
+        reason = ""
+        if not freshness.is_certain(needs_replica=True):
+            if self._may_be_revoked and (reason := await freshness.obstacle(needs_replica=False)):
+                return self._judge(arguments, reason)
+            if arguments["stale"] is not None:
+                reason = await freshness.obstacle(needs_replica=True)
+        return self._judge(arguments, reason)
+
+    def _judge(self, arguments: Arguments, reason: str) -> str:
+        """Return `reason`, or raise FileError if it rules out the read."""
+        text = self._store.freshness.explain(reason) if reason else ""
+        if self._may_be_revoked and reason in WITHOUT_LEASE:
+            raise FileError("no_quorum", _TOKEN_REFUSAL.format(text))
+        if reason and arguments["stale"] is False:
+            raise NotCurrent(text)
+        return reason
 
     def _check(self, request: Request, given: Mapping[Any, object]) -> Arguments:
         arguments = check_arguments(request.name, request.arguments, given)
@@ -182,18 +234,51 @@ class Interface(LockRequests, PastRequests, WebRequests):
         given: Mapping[Any, object],
         ident: int,
         reply: Reply,
-        resume: Callable[[Callable[[], None]], None],
+        resume: Resume,
+        start: Later,
     ) -> None:
-        """Handle a request that needs no task. A read that has to wait is passed to `resume` when it can go on."""
+        """Handle a request that usually needs no task.
+
+        A read that has to wait is passed to `resume` when it can go on. `start` starts a task of the connection.
+        """
         try:
             arguments = self._check(request, given)
+        except (FileError, BadRequest) as refusal:
+            reply(refusal)
+            return
+        if request.name == WATCH:
+            self._unbegun.add(ident)
+            reply = partial(self._reply_to_watch, ident, reply)
+        if self._is_checked(request, arguments) and not self._store.freshness.is_certain(needs_replica=True):
+            start(partial(self._answer_when_fresh, request, arguments, ident, reply, resume))
+        else:
+            self._answer_when_committed(request, arguments, ident, reply, resume, "")
+
+    def _reply_to_watch(self, ident: int, reply: Reply, value: Answer | FileError | BadRequest) -> None:
+        self._unbegun.discard(ident)
+        reply(value)
+
+    async def _answer_when_fresh(
+        self, request: Request, arguments: Arguments, ident: int, reply: Reply, resume: Resume
+    ) -> None:
+        try:
+            mark = await self._await_freshness(arguments)
+        except FileError as refusal:
+            reply(refusal)
+        else:
+            resume(partial(self._answer_when_committed, request, arguments, ident, reply, resume, mark))
+
+    def _answer_when_committed(
+        self, request: Request, arguments: Arguments, ident: int, reply: Reply, resume: Resume, mark: str
+    ) -> None:
+        try:
             timeout_s = arguments["timeout_s"] if arguments.get("consistent") else None
-            may_wait = timeout_s is not None or not self._store.view.is_current
+            may_wait = timeout_s is not None or not (mark or self._store.view.is_current)
             if may_wait and request.scope is not None and (scope := request.scope(arguments)) is not None:
 
                 def ready(failure: FileError | None) -> None:
                     if failure is None:
-                        resume(partial(self._answer, request, arguments, ident, reply))
+                        resume(partial(self._answer_after_wait, request, arguments, ident, reply))
                     elif not self._has_ended:
                         reply(failure)
 
@@ -202,9 +287,21 @@ class Interface(LockRequests, PastRequests, WebRequests):
         except (FileError, BadRequest) as refusal:
             reply(refusal)
         else:
-            self._answer(request, arguments, ident, reply)
+            self._answer(request, arguments, ident, reply, mark)
 
-    def _answer(self, request: Request, arguments: Arguments, ident: int, reply: Reply) -> None:
+    def _answer_after_wait(self, request: Request, arguments: Arguments, ident: int, reply: Reply) -> None:
+        """A plain read's wait for a commit also ends when quorum is lost."""
+        mark = ""
+        if self._is_checked(request, arguments) and not self._has_ended:
+            reason = self._store.freshness.known_obstacle(needs_replica=arguments["stale"] is not None)
+            try:
+                mark = self._judge(arguments, reason)
+            except FileError as refusal:
+                reply(refusal)
+                return
+        self._answer(request, arguments, ident, reply, mark)
+
+    def _answer(self, request: Request, arguments: Arguments, ident: int, reply: Reply, mark: str) -> None:
         if self._has_ended:
             return
         try:
@@ -213,7 +310,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
             reply(error)
         else:
             assert isinstance(value, dict)
-            reply(value)
+            reply(self._marked(value, mark))
 
     async def authenticate(self, given: Arguments, ident: int) -> Answer:
         """Log this connection in with an API token. Permissions then follow the token's role, not the Unix user."""
@@ -494,6 +591,8 @@ class Interface(LockRequests, PastRequests, WebRequests):
         """
         if ident in self._watched:
             raise FileError("busy", f"cannot watch the path: another subscription already uses request id {ident}")
+        if ident not in self._unbegun:
+            raise FileError("invalid", "the watch was cancelled before it began")
         if len(self._watched) >= SUBSCRIPTIONS_MAX:
             raise FileError(
                 "busy",
@@ -531,6 +630,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
 
     def untrack(self, given: Arguments, ident: int) -> Answer:
         """Cancel one of the client's subscriptions to file change events."""
+        self._unbegun.discard(given["id"])
         subscription = self._watched.pop(given["id"], None)
         if subscription is not None:
             self._recent.remove(subscription)
@@ -666,8 +766,8 @@ REQUESTS: Final = {
         Request("files_barrier", (TIMEOUT,), Interface.barrier, waits=True),
         Request("files_outcome", (Argument("name", TEXT), TIMEOUT), Interface.outcome, waits=True),
         Request(
-            "files_watch",
-            (optional("path", TEXT, "/"), optional("since", NUMBER)),
+            WATCH,
+            (optional("path", TEXT, "/"), optional("since", NUMBER), STALE),
             Interface.watch,
             scope=subtree_scope,
         ),
@@ -682,7 +782,7 @@ REQUESTS: Final = {
             for_root=True,
         ),
         Request("files_verify", (TIMEOUT,), Interface.verify, waits=True, for_root=True),
-        Request("files_log", (), Interface.log, for_root=True),
+        Request("files_log", (STALE,), Interface.log, for_root=True),
         Request(
             "files_say", (Argument("text", TEXT), optional("severity", TEXT, "notice")), Interface.say, for_root=True
         ),

@@ -23,7 +23,7 @@ from totemd.files.store.arguments import (
 from totemd.files.store.audit import Author, Edit, audit_text
 from totemd.files.store.store import FileStore
 from totemd.ids import WEB_USER
-from totemd.ipc.native.arguments import Argument, Arguments
+from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments
 from totemd.record import record
 from totemd.services.history.event import EventKind
 
@@ -58,6 +58,11 @@ class Request:
     scope: Callable[[Arguments], Scope | None] | None = None
     """For a read, returns what it depends on; None if it continues an earlier read."""
 
+    @property
+    def is_read(self) -> bool:
+        """Whether the reply shows files or locks, so that the replica must be current."""
+        return bool(self.arguments) and self.arguments[-1] is STALE
+
 
 def optional(name: str, kind: Any, default: object = None) -> Argument:
     """Return the definition of an optional request argument, with its type and default value."""
@@ -65,6 +70,12 @@ def optional(name: str, kind: Any, default: object = None) -> Argument:
 
 
 AFTER: Final = optional("after", TEXT, "")
+
+STALE: Final = optional("stale", BOOLEAN)
+"""The last argument of every read. If the replica may be outdated, false refuses the read, and true marks the reply.
+
+Without it nothing is checked. That is how release 0.6 reads, and totemd's own programs that must work without quorum.
+"""
 
 _VERBS: Final = {Put: "write", Remove: "delete", Rename: "rename", SetRights: "set the metadata of"}
 

@@ -15,7 +15,7 @@ from typing import Final, cast
 import trio
 
 from totemd.errors import BadFrame
-from totemd.files.core.errors import FileError, OutcomeUnknown
+from totemd.files.core.errors import FileError, NotCurrent, OutcomeUnknown
 from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
 from totemd.files.core.survey import Flood
@@ -515,8 +515,12 @@ class _Connection:
         """
         if request.waits:
             return request.name == CHANGE and interface.change_on_fast_path(given, ident, partial(self._reply, ident))
-        interface.answer_at_once(request, given, ident, partial(self._reply, ident), self._resume)
+        interface.answer_at_once(request, given, ident, partial(self._reply, ident), self._resume, self._start)
         return True
+
+    def _start(self, job: Job) -> None:
+        if self._nursery is not None:
+            self._nursery.start_soon(job)
 
     def _resume(self, read: Callable[[], None]) -> None:
         """Run a read that had to wait. Like any other, it needs room for its reply, and its turn."""
@@ -531,8 +535,8 @@ class _Connection:
 
         if self._is_trusted and self.outbox.has_room:
             read()
-        elif self._nursery is not None:
-            self._nursery.start_soon(in_turn)
+        else:
+            self._start(in_turn)
 
     async def _dispatch(
         self,
@@ -598,6 +602,8 @@ class _Connection:
     def _reply(self, ident: int, value: Answer | FileError | BadRequest) -> None:
         if isinstance(value, OutcomeUnknown):
             self._answer(ident, error={"code": value.code, "message": str(value), "change": value.change})
+        elif isinstance(value, NotCurrent):
+            self._answer(ident, error={"code": value.code, "message": str(value), "detail": "stale"})
         elif isinstance(value, FileError):
             self._answer(ident, error={"code": value.code, "message": str(value)})
         elif isinstance(value, BadRequest):

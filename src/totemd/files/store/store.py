@@ -56,6 +56,7 @@ from totemd.files.store.disk import Disk
 from totemd.files.store.locks.presence import Presence
 from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.readiness import Readiness
+from totemd.files.store.reads.freshness import Freshness
 from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.secrets.copies import Copies
 from totemd.files.store.tables.schema import FORMAT, FORMAT_SINCE
@@ -111,6 +112,7 @@ class FileStore:
         """The most that one of the large buffers may hold on this host."""
         self.view.queued_bytes_max = min(self.view.queued_bytes_max, self.buffer_bytes)
         self.subtrees = Subtrees(self.buffer_bytes)
+        self.freshness: Final = Freshness()
         self.audit = Audit(self._send_note, socket)
         self.copies = Copies()
         self.sealed = False
@@ -377,6 +379,8 @@ class FileStore:
         Call this after each event that the state machine has handled.
         """
         self.disk.begin()
+        if self.freshness.behind_since != inf:
+            self.freshness.review()
         self._is_busy = True
         if self._replicas_check_at == inf:
             self._replicas_check_at = self._clock() + REPLICAS_REPORT_S
@@ -420,6 +424,8 @@ class FileStore:
                 self._has_tried_to_join.set()
                 if self.replica is not None:
                     self.replica.apart(self._clock())
+                self.freshness.is_starting = False
+                self.freshness.review()
                 text = f"no connection to the local totemd daemon: {failure}"
                 if text != last_logged:
                     # Log each failure only once, because the daemon may be down for days.
@@ -454,6 +460,7 @@ class FileStore:
         self._daemon = daemon
         self._flush_outbox()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.freshness.run, daemon)
             nursery.start_soon(self._follow_nodes, daemon)
             nursery.start_soon(self._await_commit, daemon)
             nursery.start_soon(self._report_replicas, daemon, self.replica)
@@ -527,7 +534,7 @@ class FileStore:
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
-            self.replica = self._create_replica(floor)
+            self.replica = self.freshness.replica = self._create_replica(floor)
         self.replica.wants_private = self.sealed
         # The daemon also reports unlisted nodes that it has seen before. Those have no address.
         listed = [node.nodeid for node in nodes if node.address]
@@ -639,6 +646,8 @@ class FileStore:
             self.replica.handle_timer(self._clock())
             self._replicas_check_at = min(self._replicas_check_at, self._clock() + REPLICAS_REPORT_S)
             self.disk.begin()
+            if self.freshness.behind_since != inf:
+                self.freshness.review()
         self._check_replicas()
         self._set_alarm()
 

@@ -3,6 +3,7 @@
 The daemon carries them out through `ConfigurationPort`.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, integer, text
@@ -12,6 +13,7 @@ from totemd.ipc.native.ports import ConfigurationPort
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, ROLLBACK_AFTER_MAX_S, TEXT_MAX_BYTES, VERSION_MAX, WHAT_MAX
+from totemd.redaction import without_secrets
 
 
 def _replicated(services: Services) -> ConfigurationPort:
@@ -24,12 +26,28 @@ def _replicated(services: Services) -> ConfigurationPort:
     return services.replicated
 
 
+def _for_client(services: Services, client: Client, reply: object) -> object:
+    """Mask the secrets in a reply if the client's API token may have been revoked."""
+    tokens = services.tokens
+    if client.token_digest and tokens is not None and tokens.may_be_revoked(tokens.verify(client.token_digest)):
+        return _masked(reply)
+    return reply
+
+
+def _masked(value: object, name: str = "") -> object:
+    if isinstance(value, Mapping):
+        return {key: _masked(item, key) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_masked(item) for item in value]
+    return without_secrets(value) if name in ("text", "what") and isinstance(value, str) else value
+
+
 def _show(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    return _replicated(services).show(given["version"])
+    return _for_client(services, client, _replicated(services).show(given["version"]))
 
 
 def _history(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    return _replicated(services).history()
+    return _for_client(services, client, _replicated(services).history())
 
 
 def _validate(services: Services, client: Client, ident: int, given: Arguments) -> object:

@@ -75,7 +75,7 @@ def _ask(services: Services, client: Client, ident: int, given: Arguments) -> ob
     topic, caller = TOPICS[given["topic"]], caller_of(services, client)
     if denial := topic.denial(caller):
         raise ServiceError(Code.ACCESS, denial)
-    if topic.changes and client.token_digest and services.tokens is not None:
+    if topic.needs_quorum and client.token_digest and services.tokens is not None:
         services.tokens.check_quorum(services.tokens.verify(client.token_digest))
 
     def done(answers: Answers) -> None:

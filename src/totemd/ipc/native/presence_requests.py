@@ -2,6 +2,7 @@
 
 from dataclasses import asdict
 from functools import partial
+from math import inf
 from typing import Final
 
 from totemd.errors import Code, ServiceError
@@ -56,6 +57,11 @@ def _confirm(services: Services, client: Client, ident: int, given: Arguments) -
     return {"term": term, "nodes": list(nodes), "paused": paused}
 
 
+def _lease(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    left_s = inf if services.quorum_left_s is None else services.quorum_left_s()
+    return {"left_s": min(left_s, given["timeout_ms"] / 1000) if services.quorum.get_quorate() else 0.0}
+
+
 def _poll(services: Services, client: Client, ident: int, given: Arguments) -> object:
     group = given["prefix"] + given["instance"]
     endpoint = client.groups.get(group)
@@ -105,6 +111,7 @@ _REPORT: Final = (
 PRESENCE_REQUESTS = (
     Request("presence_watch", (_TIMEOUT,), _watch, administrative=True),
     Request("presence_confirm", (_TIMEOUT,), _confirm, administrative=True),
+    Request("quorum_lease", (_TIMEOUT,), _lease, administrative=True),
     Request(
         "lease_poll",
         (Argument("prefix", BYTES), Argument("instance", BYTES), _TIMEOUT, _MARKS),

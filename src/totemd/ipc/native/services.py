@@ -98,6 +98,8 @@ class Services:
         self.pauses = pauses
         self.readmissions = readmissions
         self.presence = presence
+        self.quorum_left_s: Callable[[], float] | None = None
+        """Returns the time until the quorum lease ends."""
         self.contenders: ContendersPort | None = None
         self.keepalives = keepalives
         self.history = history

@@ -174,7 +174,10 @@ def _list(services: Services, client: Client, ident: int, given: Arguments) -> o
 
 
 def _export(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    return {"table": _tokens(services).table()}
+    tokens = _tokens(services)
+    if client.token_digest:
+        tokens.check_quorum(tokens.verify(client.token_digest))
+    return {"table": tokens.table()}
 
 
 def _name(value: object) -> str:

@@ -406,3 +406,10 @@ def add_file_options(parser: argparse.ArgumentParser) -> None:
         metavar="DIR",
         help="state directory (default: system.state_dir in the configuration, else /var/lib/totemd)",
     )
+
+
+def add_stale(parser: "argparse._ActionsContainer") -> None:
+    """Add --stale to a command that shows or saves shared files."""
+    parser.add_argument(
+        "--stale", action="store_true", help="without quorum, use this node's data, which may be outdated, and warn"
+    )

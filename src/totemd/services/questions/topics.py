@@ -33,7 +33,7 @@ class Topic:
 
     right: str
     """The row of `RIGHTS` that an API token needs; empty if none may ask."""
-    changes: bool = False
+    needs_quorum: bool = False
     """Whether a token needs quorum, without which its node may have missed a revocation."""
     by_program: bool = False
     """Whether a client of the daemon answers."""
@@ -47,10 +47,10 @@ class Topic:
 
 TOPICS: Final = {
     CLOCK: Topic("service_steer"),
-    UNIT_LOG: Topic("unit_log", by_program=True),
-    ASSESS: Topic("service_change", changes=True, by_program=True),
-    TRY_GUESTS: Topic("service_steer", changes=True, by_program=True),
-    START_RUNNER: Topic("cluster_shutdown", changes=True, by_program=True),
+    UNIT_LOG: Topic("unit_log", needs_quorum=True, by_program=True),
+    ASSESS: Topic("service_change", needs_quorum=True, by_program=True),
+    TRY_GUESTS: Topic("service_steer", needs_quorum=True, by_program=True),
+    START_RUNNER: Topic("cluster_shutdown", needs_quorum=True, by_program=True),
     RECEIVER: Topic("", by_program=True),
 }
 """Only daemons ask about other topics."""

@@ -280,6 +280,13 @@ class VoteQuorum:
             elif self._lease_lapsed:
                 self._publish_quorum_loss()
 
+    def lease_suffices(self, granted: Collection[NodeId]) -> bool:
+        """Return whether this node would have quorum with leases from only these members."""
+        if 2 * self._electorate.quorum <= self._expected and not self._electorate.shares_ties:
+            # With two_node or lowered votes, two sides can have quorum anyway: withholding would protect nothing.
+            granted = {*granted, *self._withheld}
+        return self.would_be_quorate(granted)
+
     def _update_lease_state(self) -> bool:
         """Recheck whether this node holds enough quorum leases to keep quorum. Return True if the answer changed.
 
@@ -287,10 +294,7 @@ class VoteQuorum:
         """
         granted, lapsed = self._granted, bool(self._barred)
         if granted is not None and not lapsed and (self._electorate.quorate or self._host.sync_in_progress):
-            if 2 * self._electorate.quorum <= self._expected and not self._electorate.shares_ties:
-                # With two_node or lowered votes, two sides can have quorum anyway: withholding would protect nothing.
-                granted = {*granted, *self._withheld}
-            lapsed = not self.would_be_quorate(granted)
+            lapsed = not self.lease_suffices(granted)
         if lapsed == self._lease_lapsed:
             return False
         self._lease_lapsed = lapsed

@@ -6,21 +6,20 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from typing import IO, Annotated, BinaryIO, Final
+from typing import Annotated, BinaryIO, Final
 
 from msgspec import Meta
 
 from totemd.admin.configuration import versions
 from totemd.admin.configuration.proposals import Change
 from totemd.admin.disasters import backup
-from totemd.admin.disasters.backup_file import Manifest
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, ROLLBACK_AFTER_MAX_S, TEXT_MAX_BYTES, WHAT_MAX
 from totemd.record import record
 from totemd.web.api import limits
 from totemd.web.api.derived import by_hand, perform
-from totemd.web.api.operation import Body, Call, Download, Number, Operation, RequiredConditions
+from totemd.web.api.operation import AllowStale, Body, Call, Download, Number, Operation, RequiredConditions
 from totemd.web.http.conditions import Validator
 
 _backups: Final = threading.BoundedSemaphore(limits.BACKUPS_MAX)
@@ -78,22 +77,15 @@ async def put_configuration(call: Call, body: Proposal, conditions: RequiredCond
     return change.extended(AppliedConfiguration, warnings=tuple(warnings))
 
 
-async def back_up_cluster(call: Call, allow_stale: bool = False) -> Download:
+async def back_up_cluster(call: Call, allow_stale: AllowStale = False) -> Download:
     """Download a backup of the configuration, the shared files, the services and the API tokens.
 
-    Keep it secret: it holds /private unencrypted. A backup that may lack recent writes, as on a node without quorum,
-    needs `allow_stale`, so that a script does not replace a good backup with it.
+    Keep it secret: it holds /private unencrypted. A backup that may lack recent writes needs `allow_stale`, so that a
+    script does not replace a good backup with it.
     """
     call.caller.require_role(backup.back_up_cluster.declared.role)
-
-    def output(manifest: Manifest) -> nullcontext[IO[bytes]]:
-        if manifest.caveat and not allow_stale:
-            text = f"the backup may lack recent writes ({manifest.caveat}): ask another node, or add ?allow_stale=true"
-            raise Refused("unavailable", text)
-        return nullcontext(file)
-
     with backup_file(call) as file:
-        saved, warnings = await perform(call, backup.back_up_cluster, output)
+        saved, warnings = await perform(call, backup.back_up_cluster, lambda _: nullcontext(file), allow_stale)
     name = re.sub(r"[^\w.-]", "_", saved.manifest.cluster_name, flags=re.ASCII)
     call.set_filename(f"{name}-{time.strftime('%Y%m%d-%H%M%S')}.backup")
     call.set_warnings(warnings)

@@ -5,7 +5,7 @@ from typing import Final
 from starlette.responses import JSONResponse, Response
 
 from totemd.admin.errors import NOT_APPLIED
-from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.errors import NotCurrent, Refused, TotemdClientError
 from totemd.record import record
 
 STATUSES: Final = {
@@ -47,5 +47,7 @@ class Failure:
 def error_response(error: TotemdClientError) -> Response:
     """Convert an error of the daemon, the file store or the API itself into an HTTP response."""
     code, text = (error.code, error.message) if isinstance(error, Refused) else ("unavailable", str(error))
+    if isinstance(error, NotCurrent):
+        text += "; ask another node, or add ?allow_stale=true to get this node's data, which may be outdated"
     status = next((status for status, (_, codes) in STATUSES.items() if code in codes), 409)
     return JSONResponse({"code": code, "error": text}, status, _HEADERS.get(status))

@@ -23,7 +23,7 @@ from totemd.record import record
 from totemd.web.api.configuration import backup_file
 from totemd.web.api.derived import by_hand, perform
 from totemd.web.api.limits import BACKUP_S
-from totemd.web.api.operation import Body, Call, Download, EventStream, Name, Number, Operation
+from totemd.web.api.operation import AllowStale, Body, Call, Download, EventStream, Name, Number, Operation
 from totemd.web.http.conditions import Conditions, Validator
 
 LOCK_WAIT_MAX_S: Final = 60
@@ -76,7 +76,12 @@ async def get_replicas(call: Call) -> StoreStatus:
 
 
 async def list_files(
-    call: Call, path: _Path = "/", recursive: bool = False, after: _Path = "", consistent: _Consistent = False
+    call: Call,
+    path: _Path = "/",
+    recursive: bool = False,
+    after: _Path = "",
+    consistent: _Consistent = False,
+    allow_stale: AllowStale = False,
 ) -> Part:
     """List a directory.
 
@@ -85,10 +90,13 @@ async def list_files(
 
     An entry's `lease` is the fencing token of the lock that the file vanishes with, or 0.
     """
-    return await (await call.store()).call(files.entries(path, whole=recursive, after=after, consistent=consistent))
+    request = files.entries(path, whole=recursive, after=after, **_freshness(consistent, allow_stale))
+    return await (await call.store()).call(request)
 
 
-async def get_file(call: Call, path: _Path, version: _Version = 0, consistent: _Consistent = False) -> Download:
+async def get_file(
+    call: Call, path: _Path, version: _Version = 0, consistent: _Consistent = False, allow_stale: AllowStale = False
+) -> Download:
     """Get a file's content from this node's replica.
 
     The ETag is the file's version. With `version`, get an earlier version instead, on which `consistent` has no effect.
@@ -96,10 +104,11 @@ async def get_file(call: Call, path: _Path, version: _Version = 0, consistent: _
     store = await call.store()
     if version:
         call.caller.require_role(versions.list_file_versions.declared.role)
+        await store.stat("/", stale=allow_stale)
         old, _ = await perform(call, lambda session: versions.file_at(session.store, f"/{path}", version))
         call.set_etag(version)
         return Download(old.data or b"")
-    entry = await store.get(f"/{path}", consistent=consistent)
+    entry = await store.get(f"/{path}", **_freshness(consistent, allow_stale))
     if entry.kind != "file":
         raise Refused(
             "not_a_file",
@@ -135,12 +144,14 @@ async def set_file_rights(call: Call, path: _Path, body: Rights, conditions: Con
     return done
 
 
-async def get_directory(call: Call, path: _Path, consistent: _Consistent = False) -> FileEntry:
+async def get_directory(
+    call: Call, path: _Path, consistent: _Consistent = False, allow_stale: AllowStale = False
+) -> FileEntry:
     """Get a directory's mode and owner.
 
     The ETag is its version. That changes with its permissions and its list of names, but not with its files' content.
     """
-    entry = await (await call.store()).stat(f"/{path}", consistent=consistent)
+    entry = await (await call.store()).stat(f"/{path}", **_freshness(consistent, allow_stale))
     if entry.kind != "directory":
         raise Refused("not_a_directory", f"{entry.path} is a {entry.kind}, not a directory")
     call.set_validator(_validator(entry))
@@ -171,22 +182,22 @@ async def restore_file(call: Call, path: _Path, version: _Version, conditions: C
     return await _conditionally(call, versions.restore_file, conditions, f"/{path}", f"/{path}", version)
 
 
-async def backup_files(call: Call, allow_stale: bool = False) -> Download:
+async def backup_files(call: Call, allow_stale: AllowStale = False) -> Download:
     """Download all shared files as a tar archive, for `totemctl files import`. It includes the secrets in /private.
 
-    A backup that may lack recent writes, as on a node without quorum, needs `allow_stale`.
+    A backup that may lack recent writes needs `allow_stale`.
     """
     call.caller.require_role(archives.backup_files.declared.role)
     with backup_file(call) as file:
-        done, warnings = await perform(call, archives.backup_files, lambda _: nullcontext(file))
-    if warnings and not done.current and not allow_stale:
-        raise Refused("unavailable", f"{warnings[0]}: ask another node, or add ?allow_stale=true")
+        _, warnings = await perform(call, archives.backup_files, lambda _: nullcontext(file), allow_stale)
     call.set_filename(f"files-{time.strftime('%Y%m%d-%H%M%S')}.tar")
     call.set_warnings(warnings)
     return Download(file)
 
 
-async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1) -> EventStream:
+async def watch_files(
+    call: Call, path: _Path = "/", last_event_id: Number = -1, allow_stale: AllowStale = False
+) -> EventStream:
     """Follow the changes at or below a path.
 
     Each event's data has `version`, `what` (the kind of change), `path` and `to` (the new path after a rename). With
@@ -197,7 +208,7 @@ async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1)
     """
     store = await call.store()
     since = (await store.status())["version"] if last_event_id < 0 else last_event_id
-    events = await call.resources.enter_async_context(store.watch(path, since=since))
+    events = await call.resources.enter_async_context(store.watch(path, since=since, stale=allow_stale))
 
     async def next_event() -> tuple[str, object]:
         change = await events.next_event()
@@ -206,12 +217,14 @@ async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1)
     return EventStream(str(since), next_event)
 
 
-async def list_locks(call: Call, after: Name = "", consistent: _Consistent = False) -> LockPart:
+async def list_locks(
+    call: Call, after: Name = "", consistent: _Consistent = False, allow_stale: AllowStale = False
+) -> LockPart:
     """List the locks that are held.
 
     If `more` is true, request the next page with the last lock's name as `after`.
     """
-    return await (await call.store()).call(files.lock_list(after, consistent=consistent))
+    return await (await call.store()).call(files.lock_list(after, **_freshness(consistent, allow_stale)))
 
 
 async def acquire_lock(call: Call, name: Name, body: LockRequest) -> LockGrant:
@@ -233,6 +246,12 @@ async def renew_lock(call: Call, name: Name, token: Number) -> LockGrant:
 async def release_lock(call: Call, name: Name, token: Number) -> None:
     """Release the lock with this fencing token."""
     await (await call.store()).call(files.lock_release(name, token))
+
+
+def _freshness(consistent: bool, allow_stale: bool) -> dict[str, bool]:
+    if consistent and allow_stale:
+        raise Refused("invalid", "consistent and allow_stale cannot be combined")
+    return {"consistent": consistent, "stale": allow_stale}
 
 
 def _validator(entry: FileEntry) -> Validator:

@@ -24,6 +24,13 @@ HEADER_PARAMETERS: Final = {"last_event_id": "Last-Event-ID"}
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 NodeNumber: TypeAlias = Annotated[int, Meta(ge=1, le=2**32 - 1)]
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255, pattern=r"^[^\x00]+$")]
+AllowStale: TypeAlias = Annotated[
+    bool,
+    Meta(
+        description="Accept this node's data even if it may be outdated. The header Totemd-Stale then says so. "
+        "A node without quorum still refuses API tokens, because it may have missed a revocation."
+    ),
+]
 RequiredConditions: TypeAlias = Annotated[Conditions, "If-Match"]
 """The type of a handler's parameter `conditions` if the request must have If-Match."""
 

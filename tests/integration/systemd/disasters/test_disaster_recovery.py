@@ -128,9 +128,9 @@ def test_recovery_is_refused_while_nodes_answer_and_can_be_killed_and_repeated(m
     with faults.paused(site.node("n2")), faults.paused(site.node("n3")):
         site.wait("n1 is alone", lambda: len(ring(site, "n1")) == 1)
         assert "still answer: n2, n3" in site.shell("n1", "totemctl cluster recover --yes", check=False)
-        saved = site.shell("n1", "totemctl cluster backup /root/b && totemctl cluster restore /root/b --check")
+        saved = site.shell("n1", "totemctl cluster backup --stale /root/b && totemctl cluster restore /root/b --check")
         assert "It may lack recent writes" in saved
-        assert "name a new file" in site.shell("n1", "totemctl cluster backup /root/b", check=False)
+        assert "name a new file" in site.shell("n1", "totemctl cluster backup --stale /root/b", check=False)
     site.assert_healthy()
 
     faults.power_off(site, site.node("n1"))

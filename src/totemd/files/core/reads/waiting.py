@@ -79,6 +79,11 @@ class Reads:
 
     # Rounds
 
+    @property
+    def shows_earlier_rounds(self) -> bool:
+        """Whether the view has reached the beginning of the last round in which this store was up to date."""
+        return self.view.version >= self._first_version
+
     def begin(self, round_: bytes, me: Member, peers: Mapping[Member, Peer], first_version: int, now: float) -> None:
         """Take part in a round, in which this store is up to date."""
         self._round, self._me, self._peers, self._first_version = round_, me, peers, first_version

@@ -11,7 +11,7 @@ from totemd.files.store.arguments import NUMBER, TEXT, TIMEOUT
 from totemd.files.store.database import Database
 from totemd.files.store.history_requests import HistoryRequests, as_map
 from totemd.files.store.reads.requests import ReadRequests, entry_map
-from totemd.files.store.requests import Answer, Request, optional
+from totemd.files.store.requests import STALE, Answer, Request, optional
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments
 
 PAGE_ITEMS: Final = 150
@@ -61,7 +61,7 @@ class PastRequests(HistoryRequests, ReadRequests):
 
 PAST_REQUEST: Final = Request(
     "files_past",
-    (Argument("path", TEXT), Argument("time_ns", NUMBER), optional("begin", BOOLEAN, False), TIMEOUT),
+    (Argument("path", TEXT), Argument("time_ns", NUMBER), optional("begin", BOOLEAN, False), TIMEOUT, STALE),
     PastRequests.past,
     waits=True,
     for_root=True,

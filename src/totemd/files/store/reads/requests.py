@@ -15,7 +15,17 @@ from totemd.files.core.secrecy import Secrecy, is_secret
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
 from totemd.files.store.reads.usage import usage_below
-from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Handler, Request, optional
+from totemd.files.store.requests import (
+    AFTER,
+    KINDS,
+    PART_BYTES,
+    PART_ENTRIES,
+    STALE,
+    Answer,
+    Handler,
+    Request,
+    optional,
+)
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, shown
 
 
@@ -236,7 +246,7 @@ def _copy_scope(given: Arguments) -> Scope | None:
 
 _PATH: Final = Argument("path", TARGET)
 _NAME: Final = optional("name", TEXT)
-_CONSISTENT: Final = optional("consistent", BOOLEAN, False), TIMEOUT
+_CONSISTENT: Final = optional("consistent", BOOLEAN, False), TIMEOUT, STALE
 
 READ_REQUESTS: Final = (
     Request("files_stat", (_PATH, _NAME, *_CONSISTENT), ReadRequests.stat, scope=_entry_scope),
@@ -250,12 +260,12 @@ READ_REQUESTS: Final = (
     Request("files_read", (_PATH, optional("cursor", NUMBER, 0), *_CONSISTENT), ReadRequests.read, scope=subtree_scope),
     Request(
         "files_copy",
-        (optional("begin", BOOLEAN, False), optional("contents", BOOLEAN, False)),
+        (optional("begin", BOOLEAN, False), optional("contents", BOOLEAN, False), STALE),
         ReadRequests.copy,
         for_root=True,
         scope=_copy_scope,
     ),
-    Request("files_usage", (_PATH, optional("depth", NUMBER, 1)), ReadRequests.usage, waits=True),
+    Request("files_usage", (_PATH, optional("depth", NUMBER, 1), STALE), ReadRequests.usage, waits=True),
     Request("lock_list", (AFTER, *_CONSISTENT), ReadRequests.locks, scope=lambda given: LOCKS),
 )
 
