@@ -31,7 +31,8 @@ def following(now):
     """A fresh cache of /a and /b at version 2, and its plan, which waits for changes."""
     cache = subtree.Subtree("/", 3.0)
     plan = cache.follow()
-    assert next(plan).do == "files_read"
+    assert next(plan).do == "files_stat"
+    assert plan.send("").do == "files_read"
     assert plan.send(tree(2, entry("/a", 1), entry("/b", 2))).do == "files_list"
     assert plan.send(None) == Changes(0.0)
     assert plan.send([]) == Changes(1.0)

@@ -258,8 +258,8 @@ def test_a_cache_says_why_it_is_stale_and_recovers(lonely, files, other):
     with files.cache("/f", stale_after_s=0.6) as cache:
         lonely.set_quorate(False)
         reaches(cache, {"/f": b"1"}, "no_quorum")
-        with pytest.raises(NotCurrent):
-            files.cache("/f")
+        with pytest.raises(NotCurrent), files.cache("/f"):
+            pass
         with files.cache("/f", stale=True) as late:
             assert (contents(late.snapshot()), late.snapshot().stale) == ({"/f": b"1"}, "no_quorum")
         lonely.set_quorate(True)

@@ -47,6 +47,7 @@ NO_METHOD = {
     "lease_poll": "only the service runner and leader elections send it",
     "presence_watch": "only the file store sends it",
     "presence_confirm": "only the file store sends it",
+    "quorum_lease": "only the file store sends it",
     "replicas_report": "only the file store sends it",
     "token_announce": "only the HTTP API's operations send it",
     "token_export": "only `totemctl cluster backup` sends it",

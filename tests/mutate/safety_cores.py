@@ -101,7 +101,7 @@ CORES = {
         "files/core files/store/receipts.py files/store/journal.py files/store/marks_file.py"
         " files/store/reads/restart.py files/store/locks/presence.py files/store/conflict_copies.py"
         " files/store/secrets files/store/tables/erasing.py files/erasures.py files/rescued.py"
-        " files/store/tables/thinning.py",
+        " files/store/tables/thinning.py files/store/reads/freshness.py",
         "files sim protocol/test_frozen_announcements.py",
         "files/store",
     ),

@@ -63,6 +63,7 @@ def test_stores_roll_from_the_previous_release_and_back(previous_release, tmp_pa
                     with open_files(store.socket) as files:
                         version = files.put("/large", bytes(2**20))
                         assert files.get("/large", consistent=True).version == version
+                        assert files.stat("/large").version == files.stat("/large", stale=True).version == version
                     upgraded = [one for one in stores if one.python == NEW]
                     oldest = CURRENT if upgraded == stores else PREVIOUS
                     assert all(one.status()["release"] == str(oldest) for one in upgraded)

@@ -158,7 +158,7 @@ def test_viewers_read_consistently_and_see_leases(cluster, api, capsys):
 
 
 @pytest.mark.slow
-def test_reads_fail_while_the_other_replica_is_away(cluster, api):
+def test_reads_fail_while_the_other_replica_is_away(cluster, api, capsys):
     api("PUT", "/files/d/lonely", b"x")
     cluster.stores[1].stop()
     try:
@@ -167,6 +167,11 @@ def test_reads_fail_while_the_other_replica_is_away(cluster, api):
             assert "allow_stale=true" in api("GET", path, role="viewer", status=503).body["error"]
             assert api("GET", f"{path}?allow_stale=true", role="viewer").headers["Totemd-Stale"] == "no_majority"
             api("GET", f"{path}?consistent=true", role="viewer", status=503)
+        logged_in = session(cluster, capsys)
+        for page in ("/view/files?path=/d", "/view/locks?after="):
+            assert "stale=1" in str(cluster.web.ask("GET", page, logged_in).body)
+            assert "data may be outdated" in str(cluster.web.ask("GET", f"{page}&stale=1", logged_in).body)
+        assert "lonely" not in str(cluster.web.ask("GET", "/view/files?path=/d", logged_in).body)
     finally:
         cluster.stores[1].start()
         wait_for("the replica is back", lambda: all(store.is_writable() for store in cluster.stores), 60)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from totemd.client.errors import CannotConnect, ConnectionLost
+from totemd.client.errors import CannotConnect, ConnectionLost, NotCurrent
 from totemd.client.protocol import TOTEMD, ServerInfo, socket_path
 from totemd.host.clock import clock
 
@@ -48,7 +48,7 @@ class Arrival:
             raise ValueError(f"wait_s must be None or at least 0, not {wait_s}")
         self._deadline = inf if wait_s is None else clock() + wait_s
 
-    def pause_s(self, error: CannotConnect | ConnectionLost) -> float:
+    def pause_s(self, error: CannotConnect | ConnectionLost | NotCurrent) -> float:
         """Return the seconds until the next attempt. Raise `error` if the time is up, or if waiting cannot help."""
         left_s = self._deadline - clock()
         if left_s <= 0 or (isinstance(error, CannotConnect) and not _may_be_served(error.path)):

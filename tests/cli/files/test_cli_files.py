@@ -64,7 +64,7 @@ def failed(capsys, *words):
 
 
 @pytest.mark.parametrize("words", ["ls /d", "ls -r", "get /d/f", "get -r /d {local}", "locks"])
-def test_only_consistent_reads_need_quorum(lonely, files, told, capsys, tmp_path, words):
+def test_only_stale_reads_work_without_quorum(lonely, files, told, capsys, tmp_path, words):
     words = words.format(local=tmp_path / "local").split()
     files.make_directory("/d")
     files.put("/d/f", b"x")
@@ -72,9 +72,13 @@ def test_only_consistent_reads_need_quorum(lonely, files, told, capsys, tmp_path
     assert told(*words, "--consistent") == expected
     lonely.set_quorate(False)
     assert wait_until(lambda: files.status()["reason"] == "no_quorum", 10)
-    assert told(*words) == expected
-    status, error = failed(capsys, *words, "--consistent")
-    assert (status, "quorum" in error) == (2, True)
+    for options, advice in (([], "add --stale"), (["--consistent"], "quorum")):
+        status, error = failed(capsys, *words, *options)
+        assert (status, advice in error) == (2, True)
+    assert main(["--json", "files", *words, "--stale"]) == 0
+    out, err = capsys.readouterr()
+    assert json.loads(out.replace('"no_quorum"', '""')) == expected
+    assert "may be outdated: the cluster has no quorum" in err
 
 
 def everything(files):
@@ -481,10 +485,8 @@ def test_backup_without_quorum_needs_stale_and_a_new_file(told, lonely, files, t
     assert "may lack recent writes: the cluster has no quorum" in err
 
 
-@pytest.mark.parametrize(
-    "words", [["get", "/a"], ["cat", "/a"], ["ls"], ["locks"], ["old", "/a"], ["du"], ["quota"]], ids=" ".join
-)
-def test_a_read_without_quorum_needs_stale(lonely, files, capsys, words):
+@pytest.mark.parametrize("words", [["old", "/a"], ["du"], ["quota"]], ids=" ".join)
+def test_history_and_usage_without_quorum_need_stale(lonely, files, capsys, words):
     files.put("/a", b"a")
     lonely.set_quorate(False)
     assert wait_until(lambda: files.status()["reason"] == "no_quorum", 5)

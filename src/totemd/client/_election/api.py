@@ -17,7 +17,7 @@ from totemd.client._contending import Socket
 from totemd.client._election.candidate import Candidate, Leadership
 from totemd.client._election.observer import Leader, Observer
 from totemd.client._election.state import ElectionState
-from totemd.client.errors import CannotConnect, ConnectionLost, Refused
+from totemd.client.errors import CannotConnect, ConnectionLost, NotCurrent, Refused
 from totemd.client.protocol import inherited
 from totemd.client.sockets import this_process
 from totemd.documents import InvalidDocument
@@ -94,9 +94,7 @@ class _BaseElection:
             yield observer
 
     async def _leader(self, *, stale: bool) -> Leader | None:
-        # This waits for the node to start. Only a read after the check is known to be current.
-        await self._once_started(self._observer)
-        if not (reason := await self._state.why_stale(stale=stale)):
+        if not (reason := await self._why_stale_once_started(stale=stale)):
             async with self._watch() as leaders:
                 leader = await anext(leaders)
             # The watch also reports None if quorum has been lost meanwhile.
@@ -106,6 +104,20 @@ class _BaseElection:
         if found is None or not found.owner.instance:
             return None
         return Leader(found.value, found.owner.nodeid, found.token or version, reason)
+
+    async def _why_stale_once_started(self, *, stale: bool) -> str:
+        """Like `ElectionState.why_stale`. If the node is only starting, `wait_s` also covers its way to quorum."""
+        arrival = Arrival(self._wait_s)
+        is_starting = False
+        while True:
+            try:
+                await self._observer()
+                return await self._state.why_stale(stale=stale)
+            except (CannotConnect, ConnectionLost, NotCurrent) as error:
+                if isinstance(error, NotCurrent) and not is_starting:
+                    raise
+                is_starting = True
+                await anyio.sleep(arrival.pause_s(error))
 
     async def _observer(self) -> Observer:
         try:
