@@ -26,6 +26,7 @@ REMOVED = {
     r".*: (--acknowledge|query acknowledge =) unfenced-disk": "`unfenced-disk`",
     r".*\b(confirmed_payloads|barring_payloads)\b.*": "`{1}`",
     r".*units\[\]\.(lifts_pin|payloads|dormant)\b.*": "`{1}`",
+    r".*descendants (default|=) ?[Ff]alse": "`descendants`",
     r"totemctl simulate": "`totemctl simulate`",
     r"totemctl (pause|shutdown|kill|votes)": "`totemctl {1}`",
     r"totemctl cluster (doctor|node|drain|undrain|readmit|renew-session|remove)": "`totemctl cluster {1}`",

@@ -1,5 +1,7 @@
-"""Tickets, and on request tokens, end with the token that made them, through partitions and restarts."""
+"""Tickets and tokens end with the token that made them, through partitions and restarts."""
 
+import shutil
+from functools import partial
 from unittest.mock import Mock
 
 import msgpack
@@ -36,7 +38,7 @@ STEPS = st.tuples(
         ("restart", 3, 0),
     ]
 )
-def test_the_descendants_of_a_revoked_token_end_only_on_request(steps):
+def test_the_descendants_of_a_revoked_token_end_unless_they_are_kept(steps):
     """[SRV-9]"""
     cluster = TokenTables(NODES)
     cluster.form(NODES)
@@ -56,10 +58,10 @@ def test_the_descendants_of_a_revoked_token_end_only_on_request(steps):
             )
             lineage[name] = {name, *lineage[chosen]}
         elif step == "revoke" and chosen:
-            cluster.nodes[nodeid].revoke(chosen, lambda _: None)
+            cluster.nodes[nodeid].revoke(chosen, lambda _: None, descendants=False)
             revoked.add(chosen)
         elif step == "revoke all" and chosen:
-            cluster.nodes[nodeid].revoke(chosen, lambda _: None, descendants=True)
+            cluster.nodes[nodeid].revoke(chosen, lambda _: None)
             with_descendants.add(chosen)
         elif step == "merge":
             cluster.form(NODES)
@@ -72,22 +74,25 @@ def test_the_descendants_of_a_revoked_token_end_only_on_request(steps):
     assert [cluster.valid(nodeid) for nodeid in NODES] == [expected] * 3
 
 
+def issuer_of(cluster, state_dir, nodeid=3):
+    return Invitations(
+        state_dir,
+        where=lambda: ("127.0.0.1", 0),
+        new_sponsor=None,
+        carry=None,
+        log=lambda *_: None,
+        unix_now=lambda: int(cluster.now),
+        tokens=cluster.nodes[nodeid],
+    )
+
+
 @pytest.mark.parametrize("how", ["token", "id", "all"])
 def test_an_absent_issuer_revokes_a_ticket_when_it_returns(tmp_path, how):
     """[JOIN-21]"""
     cluster = TokenTables(NODES)
     cluster.form(NODES)
 
-    def issuer():
-        return Invitations(
-            tmp_path,
-            where=lambda: ("127.0.0.1", 0),
-            new_sponsor=None,
-            carry=None,
-            log=lambda *_: None,
-            unix_now=lambda: int(cluster.now),
-            tokens=cluster.nodes[3],
-        )
+    issuer = partial(issuer_of, cluster, tmp_path)
 
     def invite(parent=b""):
         return trio.run(lambda: issuer().invite("sea", 9000, None, 1, parent=parent))
@@ -116,6 +121,17 @@ def test_an_absent_issuer_revokes_a_ticket_when_it_returns(tmp_path, how):
     assert [issued.revoked for issued in invitations.tickets.all()] == [True, how == "all"]
     invite()
     assert [issued.revoked for issued in issuer().tickets.all()] == [True, how == "all", False]
+
+
+def test_a_revoked_ticket_does_not_return_with_its_issuers_old_disk(tmp_path):
+    cluster = TokenTables(NODES)
+    cluster.form(NODES)
+    ticket = trio.run(issuer_of(cluster, tmp_path).invite, "sea", 9000, None, 1)
+    old_disk = shutil.copytree(tmp_path, tmp_path / "old")
+    trio.run(issuer_of(cluster, tmp_path).revoke, ticket.ident)
+    cluster.settle()
+    # Node 1 knows only what it was told.
+    assert [issued.revoked for issued in issuer_of(cluster, old_disk, 1).tickets.all()] == [True]
 
 
 def test_the_bound_on_revocations_revives_no_ticket():
@@ -150,15 +166,15 @@ def logged_in(world, name):
     return client
 
 
-def test_connections_end_with_their_token_and_a_successor_stays_until_asked(world):
+def test_connections_end_with_their_token_and_a_successor_stays_only_on_request(world):
     world.ring.create(1, "old")
     old = logged_in(world, "old")
     old.ask("token_create", name="new", role="admin", digest=digest("new"))
     new = logged_in(world, "new")
-    world.client().ask("token_revoke", name="old")
+    world.client().ask("token_revoke", name="old", descendants=False)
     assert "revoked" in old.session.closing
     assert [token["name"] for token in new.ok("token_list", descendants_of="old")["tokens"]] == ["new"]
-    world.client().ask("token_revoke", name="old", descendants=True)
+    world.client().ask("token_revoke", name="old")
     assert "revoked" in new.session.closing
 
 

@@ -255,7 +255,7 @@ def test_a_token_does_not_outlive_its_creator_and_can_revoke_itself(cluster):
     expires = {each["name"]: each["expires"] for each in cluster.api("GET", "/tokens").body["tokens"]}
     assert expires["shorter"] < expires["parent"] == expires["endless"] == expires["longer"]
     successor = create("successor", parent)["token"]
-    assert "successor" in cluster.api("DELETE", "/tokens/parent", role=parent).body["remaining"]
+    assert "successor" in cluster.api("DELETE", "/tokens/parent?descendants=false", role=parent).body["remaining"]
     cluster.api("GET", "/whoami", role=parent, status=401)
-    cluster.api("DELETE", "/tokens/parent?descendants=true", role=successor)
+    assert "successor" in cluster.api("DELETE", "/tokens/parent", role=successor).body["also_revoked"]
     cluster.api("GET", "/whoami", role=successor, status=401)

@@ -44,12 +44,23 @@ example:
         "revoke",
         "admin.nodes.tokens:revoke_token",
         "revoke an API token",
-        "Revoke an API token on all members. Absent nodes learn of the revocation when they return.",
-        "example:\n  # Revoke the API token named deploy.\n  totemctl token revoke deploy",
+        "Revoke an API token on all members, with its sessions, its join tickets, the tokens that it has created, and "
+        "theirs. Absent nodes learn of the revocation when they return.",
+        """\
+examples:
+  # Revoke the API token named deploy.
+  totemctl token revoke deploy
+  # Retire a token that has created its own successor.
+  totemctl token revoke deploy --keep-descendants""",
     )
     revoke.add_argument("name", metavar="NAME", help="the token's name")
-    revoke.add_argument(
-        "--descendants",
-        action="store_true",
-        help="also revoke the tokens that it has created, and theirs",
+    descendants = revoke.add_mutually_exclusive_group()
+    descendants.add_argument(
+        "--keep-descendants",
+        dest="descendants",
+        action="store_false",
+        help="leave the tokens valid that it has created; never use this after a leak",
+    )
+    descendants.add_argument(
+        "--descendants", action="store_true", default=True, help="revoke those tokens too (the default)"
     )

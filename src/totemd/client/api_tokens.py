@@ -43,9 +43,12 @@ def token_list() -> Request[tuple[ApiToken, ...]]:
     return Request("token_list", {}, lambda value: decode_list(ApiToken, value, "tokens"))
 
 
-def token_revoke(name: str) -> Request[None]:
-    """Revoke an API token, and close the connections that use it. Absent nodes learn of it when they return."""
-    return Request("token_revoke", {"name": name}, nothing)
+def token_revoke(name: str, *, descendants: bool = True) -> Request[None]:
+    """Revoke an API token, and close the connections that use it. Absent nodes learn of it when they return.
+
+    The tokens that it has created, and theirs, are revoked too, unless `descendants` is false.
+    """
+    return Request("token_revoke", {"name": name, "descendants": descendants}, nothing)
 
 
 def authenticate(secret: str) -> Request[ApiToken]:

@@ -316,9 +316,10 @@ class ApiTokens:
         self._login_tickets = {key: ticket for key, ticket in self._login_tickets.items() if now < ticket.deadline}
         self._login_tickets[ident] = _LoginTicket(login, now + DRIFT * ttl_s + SKEW_S)
 
-    def revoke(self, name: str, done: Done, *, descendants: bool = False) -> None:
+    def revoke(self, name: str, done: Done, *, descendants: bool = True) -> None:
         """Revoke the API token `name`, and call `done` once all members have received the revocation.
 
+        With `descendants`, the tokens that it has created end too, even those that only an absent node knows.
         Raise ServiceError if no token has that name.
         """
         # Tokens can share a name, for example if the name was reused after a token expired.

@@ -82,7 +82,8 @@ def list_tokens(session: Session) -> Tokens:
     Declaration(
         "Revoke the token",
         "token revoke NAME",
-        risk="Programs and browser sessions that use the token lose access at once. Its join tickets are revoked too.",
+        risk="Programs and browser sessions that use the token lose access at once. Its join tickets are revoked too, "
+        "and by default the tokens that it has created.",
         route="DELETE /tokens/{name}",
         right="token_revoke",
         destructive=True,
@@ -91,28 +92,28 @@ def list_tokens(session: Session) -> Tokens:
 def revoke_token(
     session: Session,
     name: Name,
-    descendants: Annotated[bool, Field("Also revoke the tokens that it has created, and theirs")] = False,
+    descendants: Annotated[bool, Field("Also revoke the tokens that it has created, and theirs")] = True,
 ) -> Revocation:
     """Revoke an API token on all members."""
     absent = tuple(node.nodeid for node in session.daemon.nodes() if node.state != "member")
     # Asked first, because the revocation may close this connection.
     created = _valid_descendants(session, name)
-    request = token_revoke(name)
     revocation = Revocation(name, absent, remaining=created)
     if descendants:
-        request = Request("token_revoke", {"name": name, "descendants": True}, request.decode)
         revocation = Revocation(name, absent, also_revoked=created)
     try:
-        session.daemon.call(request)
+        session.daemon.call(token_revoke(name, descendants=descendants))
     except ConnectionLost:
         # A token that revokes itself is disconnected before the reply.
         revokes_itself = session.identity and session.identity.name in (name, *revocation.also_revoked)
         if not (revokes_itself and _is_revoked(session)):
             raise
+    if revocation.also_revoked:
+        session.warn(f"these tokens descend from {name}, and are revoked too: {', '.join(created)}")
     if revocation.remaining:
         session.warn(
             f"these tokens descend from {name}, and remain valid: {', '.join(created)}. "
-            f"To revoke them too: totemctl token revoke {name} --descendants"
+            f"To revoke them too: totemctl token revoke {name}"
         )
     if absent:
         session.warn(

@@ -224,6 +224,9 @@ class Invitations:
                 f'this node did not issue ticket "{ident}"; revoke it on the node that issued it. '
                 "To list a node's tickets: totemctl cluster invite --list"
             )
+        if self._tokens is not None and revoked:
+            # The other nodes remember it too, in case this node's disk is rolled back.
+            self._tokens.revoke_ticket(ident, lambda error: None)
         self._notify()
         await self.store()
         return revoked

@@ -149,8 +149,8 @@ def _create(services: Services, client: Client, ident: int, given: Arguments) ->
 def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
     _tokens(services).revoke(given["name"], _reply_later(client, ident), descendants=given["descendants"])
     what = f"API token {given['name']} was revoked"
-    if given["descendants"]:
-        what += " with its descendants"
+    if not given["descendants"]:
+        what += " without its descendants"
     _note_result(services, client, given["name"], what, "token_revoke")
     return LATER
 
@@ -209,7 +209,7 @@ TOKEN_REQUESTS = (
         administrative=True,
     ),
     Request("token_announce", (Argument("operation", text(64)), Argument("text", text(800))), _announce),
-    Request("token_revoke", (_NAME, Argument("descendants", BOOLEAN, False, False)), _revoke, administrative=True),
+    Request("token_revoke", (_NAME, Argument("descendants", BOOLEAN, False, True)), _revoke, administrative=True),
     Request(
         "cluster_revoke_later",
         (Argument("ticket", Kind('an id of 8 hexadecimal digits, or "all"', _ticket)),),
