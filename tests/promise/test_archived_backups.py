@@ -71,7 +71,7 @@ def test_a_backup_of_the_cluster_is_restored(archive, clock, tmp_path_factory):
     with unpacked(archive, directory, clock) as manifest, LoopbackCluster(tmp_path_factory.mktemp("c")) as cluster:
         stored, node = manifest["backup"], cluster.add("hake", 1)
         restore = f"cluster restore {directory}/sea.backup {' '.join(node.files)}"
-        restore += f" --node-name hake --address {node.address} --files-socket {node.store.socket}"
+        restore += f" --with-tokens --node-name hake --address {node.address} --files-socket {node.store.socket}"
         (check,) = ask(PRESENT, node, f"{restore} --check")
         assert Kept(optional=("obstacle",)).missing(stored["check"], check) == []
 

@@ -203,6 +203,18 @@ def test_a_restore_to_an_earlier_time_keeps_the_new_authority(site):
     assert [site.files.get(path).data for path in (KEY, AUTHORITY, SETTINGS)] == wanted
 
 
+def test_an_import_brings_back_neither_a_replaced_authority_nor_remote_access(site, tmp_path, capsys):
+    archive = str(tmp_path / "files.tar")
+    assert ctl.main(["files", "backup", archive]) == 0
+    capsys.readouterr()
+    site.totemctl("web", "enable", "--new-authority", "--timeout=0")
+    site.totemctl("web", "disable", "--timeout=0")
+    wanted = [site.files.get(path).data for path in (KEY, AUTHORITY)]
+    assert ctl.main(["files", "import", "--replace", archive]) == 0
+    assert [site.files.get(path).data for path in (KEY, AUTHORITY)] == wanted
+    assert SETTINGS not in [entry.path for entry in site.files.list(whole=True)]
+
+
 def test_a_session_is_valid_on_all_nodes_until_logout_or_revocation(site):
     first = site.serve(0)
     site.serve(1)

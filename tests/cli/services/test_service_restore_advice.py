@@ -7,6 +7,7 @@ from itertools import product
 import pytest
 
 from totemd.admin.disasters import outcome
+from totemd.admin.disasters.restore import RestoredFirewall
 from totemd.admin.service_nodes import NOBODY
 from totemd.admin.session import Session
 from totemd.ha.admin.access import Access
@@ -62,7 +63,7 @@ def test_the_advised_commands_make_the_service_run(site, monkeypatch, case):
         Access(session.daemon, session.store).write(lambda _: writes)
         retry_until("the nodes report", lambda: len(view().placement("web").sightings.fitness) == len(site.hosts))
         found, began = outcome.Outcome(session, TIMEOUT_S, is_supervised=True), time.monotonic()
-        found.check(had_firewall=False)
+        found.check(RestoredFirewall())
         assert time.monotonic() - began < TIMEOUT_S
         advice = " ".join([*found.notes, *(one.remedy for one in found.problems)])
         assert ("nodes join" in advice) == (allow == (ABSENT,) and old == new)

@@ -101,6 +101,52 @@ def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
     assert "already a node" in new.run(*restore, status=1)
 
 
+@pytest.mark.parametrize("options", [(), ("--with-tokens",)])
+def test_old_data_revives_no_credential_unless_asked(site, tmp_path, options):
+    (hake,) = site.create("hake")
+    site.files(hake)
+    backup = str(tmp_path / "sea.backup")
+    hake.ctl("token", "create", "leaked")
+    ticket(hake)
+    hake.run("backup", backup, *store_option(hake))
+    old_disk = shutil.copytree(hake.state, tmp_path / "old", ignore=shutil.ignore_patterns("*.sock", "files*"))
+    hake.ctl("token", "revoke", "leaked")
+    hake.run("invite", "--revoke", "all")
+
+    def valid(host):
+        tokens = [token["name"] for token in host.json("token", "list")["tokens"] if token["state"] == "valid"]
+        return tokens, [one["state"] for one in host.ask("invite", "--list")["tickets"]].count("open")
+
+    site.power_off(hake)
+    shutil.copytree(old_disk, hake.state, dirs_exist_ok=True)
+    hake.start()
+    hake.store.start()
+    site.files(hake)
+    assert "--yes" in hake.run("recover", *options, *store_option(hake))
+    assert valid(hake) == (["leaked"], 1)
+    assert ("leaked" in hake.run("recover", "--yes", *options, *store_option(hake))) != bool(options)
+    assert valid(hake) == ((["leaked"], 1) if options else ([], 0))
+    site.power_off(hake)
+
+    new = site.lab.add("new", 5)
+    restore = (
+        "restore",
+        backup,
+        *options,
+        "--node-name",
+        "new",
+        "--address",
+        new.address,
+        *new.files,
+        *store_option(new),
+    )
+    new.run(*restore, status=3)
+    new.start()
+    new.store.start()
+    assert ("leaked (viewer)" in new.run(*restore)) != bool(options)
+    assert valid(new) == (["leaked"] if options else [], 0)
+
+
 def test_import_reserves_an_id_for_a_host_that_has_not_joined_yet(site, tmp_path, monkeypatch):
     hake, ling = site.create("hake", "ling")
     files, backup = site.files(hake), str(tmp_path / "sea.backup")

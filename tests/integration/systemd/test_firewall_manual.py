@@ -312,8 +312,7 @@ def test_a_restore_at_another_site_shuts_nobody_out_and_its_advice_works():
         faults.power_off(site, site.node("hake"))
 
         restore = "totemctl cluster restore /lab/out/backup {}; [ $? = 3 ]"
-        said += (output := site.shell("ling", restore.format(""), timeout_s=120))
-        assert "The firewall is disabled" in output
+        said += (output := site.shell("ling", restore.format("--with-tokens --without-firewall"), timeout_s=120))
         (remedy,) = re.findall("`(totemctl service .*?)`", output)
         site.shell("ling", remedy.replace("ADDRESS", NETWORK.format(100)).replace("PREFIX", "24"))
         site.wait("both services run", lambda: site.shell("ling", "totemctl service list").count("running") == 2)
@@ -321,8 +320,8 @@ def test_a_restore_at_another_site_shuts_nobody_out_and_its_advice_works():
         run(site.client, ["sh", "-c", f"{get('ling', 'whoami')} --noproxy '*' --cacert {site.node('ling').out}/ca"])
         faults.power_off(site, site.node("ling"))
 
-        output = site.shell("tope", restore.format("--node-name hake --with-firewall"), timeout_s=120)
+        output = site.shell("tope", restore.format("--node-name hake"), timeout_s=120)
         print(said, output)
         assert "The firewall cuts off the web UI" in output
-        assert f"ssh (TCP {SSH}) only from 192.0.2.0/24" in output
-        assert site.has_open(set(), ["tope"])
+        assert f"these rules were added: tcp dport {SSH} accept" in output
+        assert site.has_open({SSH}, ["tope"])

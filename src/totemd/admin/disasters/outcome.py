@@ -10,6 +10,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from totemd.admin.disasters.recover import is_stranded, should_run
+from totemd.admin.disasters.restore import RestoredFirewall
 from totemd.admin.errors import CommandError
 from totemd.admin.firewall import enable_firewall
 from totemd.admin.service_nodes import NOBODY
@@ -59,20 +60,22 @@ class Outcome:
         self.notes: list[str] = []
         self.services_not_running: dict[str, str] = {}
 
-    def check(self, *, had_firewall: bool) -> None:
+    def check(self, firewall: RestoredFirewall) -> None:
         """Wait for the web UI, the services and the firewall."""
+        if firewall.obstacle:
+            remedy = (
+                "fix that, make sure that the ruleset admits your ssh connection, and run `totemctl firewall enable`"
+            )
+            self.problems.append(Problem("firewall", f"The firewall is disabled, because {firewall.obstacle}", remedy))
+        if rules := "; ".join(firewall.added_rules):
+            text = f"The firewall's ruleset could have shut you out here, so these rules were added: {rules}"
+            self.problems.append(Problem("firewall", text, _EDIT_RULESET))
         try:
-            self._check(had_firewall=had_firewall)
+            self._check()
         except TotemdClientError as error:
             self.problems.append(Problem("cluster", f"The cluster cannot be checked: {error}", "see `totemctl why`"))
 
-    def _check(self, *, had_firewall: bool) -> None:
-        is_enabled = read_shared(self._session.store).is_enabled
-        if had_firewall and not is_enabled:
-            self.notes.append(
-                "The firewall is disabled, because its ruleset could shut you out here. To turn it on, "
-                f"{_EDIT_RULESET} and `totemctl firewall enable`."
-            )
+    def _check(self) -> None:
         try:
             self._check_web_ui()
         except (TotemdClientError, InvalidDocument) as error:
@@ -80,7 +83,7 @@ class Outcome:
         view = self._settled_services()
         for service in view.overview().services:
             self._check_service(view, service)
-        if is_enabled:
+        if read_shared(self._session.store).is_enabled:
             self._check_firewall(view)
 
     def _read(self, path: str) -> bytes:

@@ -15,7 +15,8 @@ from totemd.client import files as file_requests
 from totemd.client._plans import LEASE_S
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, Refused
-from totemd.client.records import Status
+from totemd.client.records import Status, nothing
+from totemd.client.requests import Request
 from totemd.errors import printable
 from totemd.files.core.leases import GRACE, GRACE_S
 from totemd.files.reserved import WEB_KEY
@@ -37,6 +38,7 @@ from totemd.naming import abbreviated
 from totemd.ownership.rules import AUTOMATIC, Terms
 from totemd.ownership.states import State
 from totemd.record import record, replace
+from totemd.services.derived_credentials import ALL_TICKETS
 
 POLL_S: Final = 0.2
 FORCED_S: Final = 120
@@ -105,15 +107,29 @@ class Preview:
     """The number of files under /private, which the disks of the lost nodes may hold."""
     has_web_key: bool = False
     """Whether one of those is the key of the web UI's certificate authority."""
+    api_tokens: tuple[str, ...] = ()
+    """The API tokens that are revoked, because the surviving disks may lack their revocation."""
 
 
 class Recovery:
     """One run of a recovery on this node. Creating it and calling `preview` changes nothing."""
 
     def __init__(
-        self, daemon: BlockingClient, files: Files, report: Callable[[str], None], ignored: Collection[str] = ()
+        self,
+        daemon: BlockingClient,
+        files: Files,
+        report: Callable[[str], None],
+        ignored: Collection[str] = (),
+        *,
+        with_tokens: bool = False,
     ) -> None:
-        """`ignored` are the addresses of lost nodes that now belong to other hosts."""
+        """`ignored` are the addresses of lost nodes that now belong to other hosts.
+
+        `with_tokens` keeps the API tokens and the join tickets valid.
+        """
+        self._with_tokens = with_tokens
+        self.revoked_tokens: tuple[str, ...] = ()
+        """The API tokens that `run` has revoked."""
         self._daemon, self._files, self._report, self._ignored = daemon, files, report, ignored
         self._services = Admin(daemon, files)
         self._names: dict[NodeId, str] = {}
@@ -143,6 +159,7 @@ class Recovery:
             stranded_services=tuple(one.name for one in services if view and is_stranded(view, one)),
             secrets=len(secrets),
             has_web_key=WEB_KEY in secrets,
+            api_tokens=self._doubtful_tokens(),
         )
 
     def run(
@@ -163,6 +180,7 @@ class Recovery:
                 self._check_within(preview, situation)
             step, now = self._decide(situation, done), time.monotonic()
             if step.action is Action.DONE:
+                self._revoke_credentials()
                 return self._start_services(situation, timeout_s)
             if step != last:
                 last, since, is_performed = step, now, False
@@ -182,6 +200,21 @@ class Recovery:
             if step not in seen:
                 seen.add(step)
                 deadline = since + timeout_s
+
+    def _doubtful_tokens(self) -> tuple[str, ...]:
+        """Return the valid API tokens. A disk that was rolled back cannot tell which of them were revoked later."""
+        tokens = () if self._with_tokens else self._daemon.token_list()
+        # A login's token is never on disk.
+        return tuple(token.name for token in tokens if token.state == "valid" and not token.session)
+
+    def _revoke_credentials(self) -> None:
+        if self._with_tokens:
+            return
+        self._report("revoking the API tokens and the join tickets")
+        self.revoked_tokens = self._doubtful_tokens()
+        for name in self.revoked_tokens:
+            self._daemon.token_revoke(name)
+        self._daemon.call(Request("cluster_revoke_later", {"ticket": ALL_TICKETS}, nothing))
 
     def _pause(self, deadline: float) -> None:
         if time.monotonic() >= deadline:

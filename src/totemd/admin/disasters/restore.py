@@ -15,13 +15,13 @@ from typing import Final
 
 from totemd.admin import replica_setup
 from totemd.admin.addresses import own_addresses
-from totemd.admin.disasters import capacity
+from totemd.admin.disasters import capacity, ssh_access
 from totemd.admin.disasters.backup_file import Backup, Manifest, SavedNode
 from totemd.admin.disasters.old_hosts import probe
 from totemd.admin.disasters.saved_payloads import restore_records
 from totemd.admin.errors import CommandError
 from totemd.admin.files.checks import check_items
-from totemd.admin.files.sources import Item
+from totemd.admin.files.sources import Item, constant
 from totemd.admin.files.tree_upload import path_of, without_runtime_state
 from totemd.admin.files.uploading import TIMEOUT_S, Uploader
 from totemd.admin.node_files import NodeFiles, default_node_name, describes_no_cluster
@@ -40,7 +40,9 @@ from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError, printable
 from totemd.files.core.entry import DIRECTORY, FILE
 from totemd.files.core.state import LIMITS_MAX
-from totemd.firewall.shared import ENABLED, is_activation
+from totemd.firewall.node import local_traffic
+from totemd.firewall.ruleset import FirewallError, compile_ruleset
+from totemd.firewall.shared import ENABLED, RULESET, is_activation
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.ha.storage.drbd.core import resources_of
@@ -57,7 +59,7 @@ from totemd.managed.editing.restored import restored_text, without_log_files
 from totemd.managed.identity import Identity, new_identity
 from totemd.managed.reserved_ids import is_node_name
 from totemd.managed.text import first_managed_version
-from totemd.record import record
+from totemd.record import record, replace
 from totemd.releases import CURRENT
 from totemd.services.cluster_version import COMMITTED_FILE, encode_committed
 from totemd.services.token_migrations import decode_any_table
@@ -85,12 +87,23 @@ class Plan:
     """The settings that have no effect on this host."""
 
 
-class Restore:
-    """One restore of `backup` on this host: `check_host`, `plan`, `write_node`, start the daemons, and `fill`."""
+@record
+class RestoredFirewall:
+    """What becomes of a firewall that was enabled when the backup was made."""
 
-    def __init__(
-        self, backup: Backup, node_files: NodeFiles, progress: Progress, *, with_firewall: bool = False
-    ) -> None:
+    added_rules: tuple[str, ...] = ()
+    """The rules that keep ssh open for the administrator."""
+    obstacle: str = ""
+    """Why it stays disabled."""
+
+
+class Restore:
+    """One restore of `backup` on this host: `check_host`, `plan`, `write_node`, start the daemons, and `fill`.
+
+    The firewall stays disabled unless `include_firewall` precedes `fill`.
+    """
+
+    def __init__(self, backup: Backup, node_files: NodeFiles, progress: Progress) -> None:
         """Raise CommandError if no host could restore the backup's files or configuration. Nothing is changed."""
         self._backup, self._node_files, self._progress = backup, node_files, progress
         self._marker = node_files.state_dir / MARKER
@@ -102,9 +115,9 @@ class Restore:
         manifest = backup.manifest
         ids = {node.nodeid: node.nodeid for node in manifest.nodes}
         items = [(path_of("/", one.names), one) for one in renumbered(without_runtime_state(backup.items, "/"), ids)]
-        self.had_firewall = any(path == ENABLED for path, _ in items)
-        self.items = [one for path, one in items if not is_activation(path) or (with_firewall and path == ENABLED)]
-        _check_tree(self.items)
+        self._activation = [one for path, one in items if path == ENABLED]
+        self.items = [one for path, one in items if not is_activation(path)]
+        _check_tree([*self.items, *self._activation])
         self.warnings = self._plan_for(_ANY_HOST, "restored", ["127.0.0.1"], 0).warnings
         """The settings that have no effect on this host."""
 
@@ -195,7 +208,7 @@ class Restore:
                 f"of a restore. If such an address now belongs to another host, add --not-a-node {found[0]}"
             )
 
-    def write_node(self, plan: Plan, *, with_tokens: bool = True) -> None:
+    def write_node(self, plan: Plan, *, with_tokens: bool) -> None:
         """Write the files that make this host the new cluster's node. Raise CommandError or MachineError."""
         files = self._node_files
         write_file(self._marker, self._mark(plan.identity), SECRET)
@@ -219,6 +232,30 @@ class Restore:
         if done.returncode:
             raise CommandError(f"cannot start the daemons: {done.stderr.strip()}; fix that, and repeat this command")
         return True
+
+    def include_firewall(self) -> RestoredFirewall:
+        """Have `fill` enable the firewall if the backup's was enabled, without closing ssh to the administrator."""
+        if not self._activation:
+            return RestoredFirewall()
+        saved = next((one for one in self.items if path_of("/", one.names) == RULESET and one.kind == FILE), None)
+        if saved is None:
+            return RestoredFirewall(obstacle="the backup has no ruleset")
+        ruleset = saved.read()
+        former_addresses = {address for node in self._backup.manifest.nodes for address in node.addresses}
+        is_same_site = not former_addresses.isdisjoint(machine_addresses())
+        traffic = local_traffic()
+        try:
+            compiled = compile_ruleset(ruleset, traffic)
+            logins = ssh_access.logins(compiled.filtered_ssh_ports) if compiled.filtered_ssh_ports else []
+            rules = ssh_access.missing_rules(compiled, logins, is_same_site=is_same_site)
+        except (FirewallError, OSError) as error:
+            return RestoredFirewall(obstacle=f"its ruleset cannot be checked on this host: {error}")
+        if rules:
+            ruleset = ssh_access.amended(ruleset, compiled, rules)
+            self.items.remove(saved)
+            self.items.append(replace(saved, size=len(ruleset), read=constant(ruleset), mtime_ns=None))
+        self.items += self._activation
+        return RestoredFirewall(tuple(rules))
 
     def fill(
         self,

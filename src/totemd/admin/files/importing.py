@@ -33,6 +33,7 @@ from totemd.firewall.shared import ENABLED, RULESET, is_activation
 from totemd.firewall.shared import ROOT as FIREWALL
 from totemd.firewall.status import read_shared
 from totemd.ha.core.model.paths import ROOT as SERVICES
+from totemd.host.web.settings import AUTHORITY, is_web_access
 from totemd.record import record, replace
 
 _READS_HOST: Final = "It reads this host's files, with their owners"
@@ -63,7 +64,7 @@ def upload_directory(session: Session, path: FilePath, source: Path, mode: int |
     directory, is_atomic = files.stat(path if kind else parent(path)).path, False
     if kind:
         items, beside, advice = _spare_firewall(files, items) if directory == "/" else (items, [], "")
-        items = without_runtime_state(items, directory)
+        items = _spare_web_access(session, without_runtime_state(items, directory), directory)
         merge(uploader, items, directory)
         if beside:
             merge(uploader, beside, FIREWALL)
@@ -75,6 +76,19 @@ def upload_directory(session: Session, path: FilePath, source: Path, mode: int |
         items = without_runtime_state((replace(item, names=(name, *item.names)) for item in items), directory)
         is_atomic = upload_tree(uploader, items, directory)
     return Upload(str(source), path, len(items[1:]), is_atomic, refused_metadata(uploader, directory, session.warn))
+
+
+def _spare_web_access(session: Session, items: list[Item], directory: str) -> list[Item]:
+    """Filter an upload to `directory`, so that it brings back no replaced authority, and no disabled remote access."""
+    others = [item for item in items if not item.names or not is_web_access(path_of(directory, item.names))]
+    if len(others) == len(items):
+        return items
+    # A replica that is behind may not know the authority.
+    session.store.barrier(timeout_s=TIMEOUT_S)
+    if not kind_of(session.store, AUTHORITY):
+        return items
+    session.warn("the web UI keeps its certificate authority and its settings; those of the source are skipped")
+    return others
 
 
 def _spare_firewall(files: Files, items: list[Item], *, replaces: bool = True) -> tuple[list[Item], list[Item], str]:
@@ -162,6 +176,7 @@ def import_files(session: Session, source: Path, replaces: bool = False, without
             )
         if without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]
+        items = _spare_web_access(session, items, "/")
         items, beside, advice = _spare_firewall(files, items, replaces=replaces)
         hosts = cluster_hosts(session, files.status())
         renumbering = _renumber(session, without_runtime_state(items, "/"), names, hosts)

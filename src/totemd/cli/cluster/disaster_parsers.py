@@ -51,6 +51,8 @@ a new id and key, and has no witness. Each host that joins under its former name
 is interrupted, run the same command again. --check fails only if no host could restore the backup; it also says what
 would prevent a restore on this one.
 
+The API tokens are not restored. The firewall is; if its ruleset could close ssh to you, it gets a rule that admits you.
+
 Exit status: 0 restored, 1 refused or error, 3 a service, the web UI or the firewall does not work yet, or you must
 start the daemons and repeat the command (without systemd), 64 usage error, 130 interrupted.
 
@@ -68,9 +70,25 @@ examples:
     )
     restore.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
     add_address(restore)
-    restore.add_argument("--without-tokens", action="store_true", help="do not restore the API tokens")
-    restore.add_argument(
-        "--with-firewall", action="store_true", help="enable the firewall if it was enabled; this may close ssh"
+    tokens = restore.add_mutually_exclusive_group()
+    tokens.add_argument(
+        "--with-tokens",
+        action="store_true",
+        help="restore the API tokens, even those that were revoked after the backup",
+    )
+    tokens.add_argument(
+        "--without-tokens",
+        dest="with_tokens",
+        action="store_false",
+        default=False,
+        help="do not restore them (the default)",
+    )
+    firewall = restore.add_mutually_exclusive_group()
+    firewall.add_argument(
+        "--without-firewall", dest="with_firewall", action="store_false", help="leave the firewall disabled"
+    )
+    firewall.add_argument(
+        "--with-firewall", action="store_true", default=True, help="enable it if it was enabled (the default)"
     )
     _add_common(restore, "how long to wait for the daemons, and then for the services")
     add_files(restore)
@@ -86,7 +104,8 @@ def _add_recover(commands: Commands) -> None:
         """\
 Start every node that you can first: writes that only the absent nodes have are lost. The command is refused while an
 absent node answers. It cannot detect one that is cut off, so make sure that they are powered off. It also removes a
-witness that is lost, or has only one node left. If it is interrupted, run it again.
+witness that is lost, or has only one node left. It revokes all API tokens and join tickets, because the surviving disks
+may lack a revocation. If it is interrupted, run it again.
 
 Exit status: 0 recovered (or previewed, without --yes), 1 refused or error, 3 recovered, but a service does not run, 64
 usage error, 130 interrupted.
@@ -100,6 +119,11 @@ examples:
         "--powered-off",
         action="store_true",
         help="the lost nodes are certainly off: do not wait for their locks and services to expire",
+    )
+    recover.add_argument(
+        "--with-tokens",
+        action="store_true",
+        help="keep the API tokens and join tickets, even those whose revocation the surviving disks lack",
     )
     _add_common(recover, "time limit for each step")
 

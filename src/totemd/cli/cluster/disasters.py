@@ -4,7 +4,7 @@ import shlex
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
@@ -15,7 +15,7 @@ from totemd.admin.disasters.backup import back_up_cluster
 from totemd.admin.disasters.backup_file import Manifest, open_backup
 from totemd.admin.disasters.outcome import Outcome
 from totemd.admin.disasters.recover import FORCED_S, Preview, Recovery
-from totemd.admin.disasters.restore import Plan, Restore
+from totemd.admin.disasters.restore import Plan, Restore, RestoredFirewall
 from totemd.admin.files.times import format_time
 from totemd.admin.progress import Progress
 from totemd.cli.cluster.files import NodeFiles, given_addresses
@@ -27,10 +27,11 @@ from totemd.errors import MachineError, OperatorError, printable, printable_line
 from totemd.host.container_advice import suited
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.paths import path_is_file
-from totemd.naming import abbreviated, name_and_id
+from totemd.naming import abbreviated, in_ranges, name_and_id
 from totemd.presentation.terminal.command import CommandError, connect, print_result, print_warning, progress
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.operations import local_session
+from totemd.services.token_migrations import decode_any_table
 from totemd.wire.epochs import clock_problem
 
 NOT_STARTED: Final = 3
@@ -114,7 +115,7 @@ def restore(arguments: Namespace) -> int:
     with open_backup(Path("/dev/stdin" if arguments.file == "-" else arguments.file)) as saved:
         manifest, facts = saved.manifest, _facts(saved.manifest)
         about = _about(manifest, len(saved.items) - 1)
-        operation = Restore(saved, node_files, steps, with_firewall=arguments.with_firewall)
+        operation = Restore(saved, node_files, steps)
         facts["warnings"] = operation.warnings
         if not arguments.json:
             for warning in operation.warnings:
@@ -127,7 +128,7 @@ def restore(arguments: Namespace) -> int:
             return 0
         with report_interrupt(arguments, lambda: "run the same command again to complete the restore"):
             if plan := _prepare(arguments, operation, manifest):
-                operation.write_node(plan, with_tokens=not arguments.without_tokens)
+                operation.write_node(plan, with_tokens=arguments.with_tokens)
             is_supervised = operation.start()
             if not is_supervised and not operation.has_node:
                 text = (
@@ -136,6 +137,7 @@ def restore(arguments: Namespace) -> int:
                 ).rstrip()
                 print_result(arguments, text, **facts, done=False, changed=True)
                 return NOT_STARTED
+            firewall = operation.include_firewall() if arguments.with_firewall else RestoredFirewall()
             with _store(arguments) as files:
                 nodeid = operation.fill(
                     arguments.socket,
@@ -144,12 +146,13 @@ def restore(arguments: Namespace) -> int:
                     tokens_above=arguments.tokens_above,
                     files_socket=arguments.files_socket,
                 )
-    advice = _after_restore(manifest, nodeid, operation.node_name, with_tokens=not arguments.without_tokens)
-    text = "\n".join([about, *advice])
     unchecked = "the restore is complete, but not checked: see `totemctl health` and `totemctl firewall status`"
     with local_session(arguments) as session, report_interrupt(arguments, lambda: unchecked):
         outcome = Outcome(session, arguments.timeout, is_supervised=is_supervised)
-        outcome.check(had_firewall=operation.had_firewall)
+        # The options of an interrupted restore may have differed, so the daemon says which tokens there are.
+        has_tokens = bool(session.daemon.token_list())
+        outcome.check(firewall)
+    text = "\n".join([about, *_after_restore(manifest, nodeid, operation.node_name, has_tokens=has_tokens)])
     problems = [f"{one.text}\n  To mend it: {suited(one.remedy)}." for one in outcome.problems]
     facts |= {"services_not_running": outcome.services_not_running, "problems": outcome.problems}
     facts |= {"notes": outcome.notes, "warnings": [*operation.warnings, *session.warnings]}
@@ -198,11 +201,15 @@ def _about(manifest: Manifest, entries: int) -> str:
     return printable(f"{text} It may lack recent writes: {manifest.caveat}." if manifest.caveat else text)
 
 
-def _after_restore(manifest: Manifest, nodeid: int, name: str | None, *, with_tokens: bool) -> Iterator[str]:
+def _after_restore(manifest: Manifest, nodeid: int, name: str | None, *, has_tokens: bool) -> Iterator[str]:
     yield f"Restored it as a new cluster with a new key. This host is {name_and_id(nodeid, name)}."
     yield "Keep the old nodes off until they are reinstalled: they would run the same services and floating addresses."
-    if with_tokens and manifest.api_tokens:
-        yield "The API tokens work again, including any that were revoked after the backup."
+    saved = decode_any_table(bytes.fromhex(manifest.api_tokens)).tokens
+    if tokens := in_ranges(f"{token.name} ({token.role})" for token in saved if not token.revoked):
+        if has_tokens:
+            yield "The API tokens work again, including any that were revoked after the backup."
+        else:
+            yield f"The API tokens were not restored. Create those again that you still need: {tokens}."
     if others := printable(", ".join(node.name for node in manifest.nodes if node.nodeid != nodeid)):
         yield f"Hosts with these names get their former node ids and places in the services' settings: {others}."
         yield "To add a host, run `totemctl cluster invite`; then on the new host run `totemctl cluster join`."
@@ -220,7 +227,9 @@ def _about_witness(ident: str) -> str:
 def recover(arguments: Namespace) -> int:
     """Run `totemctl cluster recover`."""
     with connect(arguments) as daemon, _store(arguments) as files:
-        recovery = Recovery(daemon, files, partial(progress, arguments), arguments.not_a_node)
+        recovery = Recovery(
+            daemon, files, partial(progress, arguments), arguments.not_a_node, with_tokens=arguments.with_tokens
+        )
         preview = recovery.preview(arguments.timeout)
         _check_clock(arguments, 0)
         text = "\n".join(_describe(preview))
@@ -235,7 +244,7 @@ def recover(arguments: Namespace) -> int:
             idle = recovery.run(
                 preview, arguments.timeout, powered_off=arguments.powered_off, tokens_above=arguments.tokens_above
             )
-    text = "\n".join(_after_recovery(preview))
+    text = "\n".join(_after_recovery(preview, recovery.revoked_tokens))
     text += "".join(f"\nThe service {name} does not run: {why}" for name, why in idle.items())
     print_result(arguments, text, preview=preview, services_not_running=idle, done=True, changed=True)
     return NOT_STARTED if idle else 0
@@ -244,6 +253,7 @@ def recover(arguments: Namespace) -> int:
 def _options(arguments: Namespace) -> str:
     words = [word for address in arguments.not_a_node for word in ("--not-a-node", address)]
     words += ["--powered-off"] if arguments.powered_off else []
+    words += ["--with-tokens"] if arguments.with_tokens else []
     words += ["--tokens-above", str(arguments.tokens_above)] if arguments.tokens_above else []
     words += ["--socket", arguments.socket] if arguments.socket else []
     words += ["--files-socket", arguments.files_socket] if arguments.files_socket else []
@@ -275,14 +285,19 @@ def _losses(preview: Preview) -> Iterator[str]:
         yield "any writes to the shared files that the surviving disks do not have"
     if preview.lost:
         yield "any changes to the configuration and the API tokens that only the lost nodes know"
+    if preview.api_tokens:
+        tokens = in_ranges(preview.api_tokens)
+        yield f"these API tokens, because a revocation may be lost (--with-tokens keeps them): {tokens}"
     if preview.stranded_services:
         yield f"these services, until a node is allowed to run them: {', '.join(preview.stranded_services)}"
 
 
-def _after_recovery(preview: Preview) -> Iterator[str]:
+def _after_recovery(preview: Preview, revoked: Sequence[str]) -> Iterator[str]:
     yield f"The cluster works again, with {counted(len(preview.survivors), 'node')}."
     if preview.lost:
         yield "To add a host, run `totemctl cluster invite`; then on the new host run `totemctl cluster join`."
+    if revoked:
+        yield f"These API tokens are revoked. Create those again that you still need: {in_ranges(revoked)}."
     if others := preview.secrets - preview.has_web_key:
         yield f"The lost disks may hold {counted(others, 'secret file')}: change each, or wipe the disks."
     if preview.has_web_key:

@@ -79,6 +79,7 @@ def _service(name: str, site: Site, random: Random, *, floats: bool = True, limi
 def firewall(ruleset: str, site: Site, random: Random) -> None:
     """Load a ruleset. The commands must name what it cuts off, and nothing else."""
     text, site.closed = RULESETS[ruleset]
+    site.has_firewall = True
     via = random.choice(site.members)
     output = site.ctl(via, "firewall set - --timeout 90", text) + site.ctl(via, "firewall enable --timeout 90")
     subjects = {f"service {name}": PORTS[name] for name in site.services if name != "console"}

@@ -1,5 +1,6 @@
 """Restores a backup at another site, and follows the advice until all works again."""
 
+import json
 import re
 import time
 from dataclasses import replace
@@ -39,15 +40,24 @@ def restore(site: Site, old: Site, backup: bytes, random: Random) -> None:
     ended = time.monotonic()
     site.note(f"{first}# totemctl cluster restore: {status}\n{output}")
     broken = [name for name in old.services if f"service {name} does not run" in output]
-    if status != (INCOMPLETE if broken else 0):
+    names_firewall = old.has_firewall and re.search("The firewall cuts off|these rules were added", output)
+    if status != (INCOMPLETE if broken or names_firewall else 0):
         raise Violation("command failed", f"the restore exits with {status}:\n{output}")
     site.members, site.has_ids, site.has_console = [first], old.has_ids, old.has_console
     site.services = {name: replace(service) for name, service in old.services.items()}
     site.admit(first)
     time.sleep(max(0, ended + FIREWALL_LAG_S - time.monotonic()))
     site.expect_none(site.ssh_problems, CLAIM_LAG_S)
+    if json.loads(site.ctl(first, "firewall status --json"))["enabled"] != old.has_firewall:
+        raise Violation("false status", f"the firewall is not as it was before the restore:\n{output}")
+    if old.has_firewall:
+        # The ruleset is that of the old site.
+        site.ctl(first, "firewall disable --timeout 90")
     if site.has_console:
-        site.workstation.token = old.workstation.token
+        tokens = json.loads(site.ctl(first, "token list --json"))["tokens"]
+        if tokens:
+            raise Violation("false status", f"the restore has brought back API tokens: {tokens}")
+        site.workstation.token = json.loads(site.ctl(first, "token create alice --role admin --json"))["token"]
         site.import_authority()
         site.expect_none(lambda: site.console_problems([site.node(first).address]), CLAIM_LAG_S)
     site.expect_none(

@@ -79,6 +79,7 @@ class Site(BootedCluster):
         self.drained: set[str] = set()
         self.closed: set[int] = set()
         """Those of PORTS that the firewall must close."""
+        self.has_firewall = False
         self.has_console = False
         self.has_ids = False
         """Whether this version has the options and routes for ids of changes and for named nodes."""
