@@ -95,6 +95,7 @@ def witness(cluster):
 
 @contextmanager
 def key(cluster):
+    cluster.api("PUT", "/files/private/password", b"x")
     yield {"key": cluster.nodes[1].key.read_bytes(), "own_key": load_identity(cluster.nodes[1].state).private_key}
 
 
@@ -156,7 +157,8 @@ ROWS = (
         "POST /configuration/versions/9999/rollback", refusal=(1, 404, "there is no version 9999")),
     Row("rotate_key", "admin", "cluster rotate-key --node-keys --forget-removed", "POST /rotate-key",
         {"node_keys": True, "forget_removed": True}, key, has_new_own_key, warning="an old disk", slow=True),
-    Row("rotate_key", "admin", "cluster rotate-key", "POST /rotate-key", None, key, has_new_key, slow=True),
+    Row("rotate_key", "admin", "cluster rotate-key --cluster-key-only", "POST /rotate-key",
+        {"cluster_key_only": True}, key, has_new_key, slow=True),
     Row("get_setting", "viewer", "cluster config get totem.token", "GET /configuration/settings/totem.token",
         effect=field("key", "value", "default", "version")),
     Row("get_setting", "viewer", "cluster config get totem.tokn", "GET /configuration/settings/totem.tokn",

@@ -2,11 +2,12 @@
 
 import fcntl
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.admin.files.secret_files import confidential_paths
+from totemd.admin.files.secret_files import confidential_paths, named
 from totemd.admin.service_units import (
     FILES_UNIT,
     OWN_UNIT,
@@ -21,7 +22,7 @@ from totemd.admin.service_units import (
 from totemd.admin.session import Session
 from totemd.client import Files
 from totemd.client._files import files_at, opened
-from totemd.client.errors import TotemdClientError
+from totemd.client.errors import CannotConnect, TotemdClientError
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
 from totemd.host import container
 from totemd.host.configuration import DEFAULT_FILE
@@ -182,30 +183,50 @@ def forget_device(session: Session, nodeid: int) -> None:
             session.warn(f"The node's fence device remains. On another node, run `totemctl fence remove {nodeid}`.")
 
 
-def secrets(session: Session) -> tuple[str, ...]:
-    """Return the paths of the secret shared files and those in /private, or () if totemd-files cannot list them."""
+def secrets(session: Session) -> tuple[str, ...] | None:
+    """Return the paths of the secret shared files and those in /private, or None if totemd-files cannot list them."""
     try:
-        paths = tuple(confidential_paths(session.connect_store(REPLY_TIMEOUT_S)))
+        return tuple(confidential_paths(session.connect_store(REPLY_TIMEOUT_S)))
+    except CannotConnect:
+        return None if is_switched_on() else ()
     except (TotemdClientError, TypeError, ValueError):
-        # The node has already been removed, so no error here may fail the command.
-        return ()
-    if any(path.startswith(f"{FENCE_SECRETS}/") for path in paths):
-        session.warn("The node's disk has the passwords of the fence devices. Wipe the disk, or change them.")
-    if WEB_KEY in paths:
+        # A sick store must not keep anyone from shutting out a disk.
+        return None
+
+
+def warn_about_own_secrets(session: Session, paths: Sequence[str] | None, disk: str) -> None:
+    """Say what is left to do about totemd's own secrets among the files `paths`, which `disk` still has."""
+    if paths is None:
         session.warn(
-            "The node's disk has the key of the web UI's certificate authority. Unless you wipe the disk, "
-            "run `totemctl web enable --new-authority` on a remaining node."
+            f"totemd-files cannot list the secrets that {disk} may still hold. Unless you destroy that copy, change "
+            "those in /private and in secret files. If remote access was ever enabled, also run "
+            "`totemctl web enable --new-authority`"
         )
-    return paths
+        return
+    if any(path.startswith(f"{FENCE_SECRETS}/") for path in paths):
+        session.warn(f"{disk} has the passwords of the fence devices. Unless you destroy that copy, change them")
+    if WEB_KEY in paths:
+        # Only the clients can stop trusting the old key. Replacing it unasked would just cut them off.
+        session.warn(
+            f"{disk} has the key of the web UI's certificate authority. Unless you destroy that copy, run "
+            "`totemctl web enable --new-authority` on a member, and replace the authority in each browser and client"
+        )
+
+
+def warn_about_secrets(session: Session, disk: str) -> None:
+    """Say what is left to do about all the secrets that `disk` still has. No new key protects them."""
+    paths = secrets(session)
+    warn_about_own_secrets(session, paths, disk)
+    if others := [path for path in paths or () if path != WEB_KEY and not path.startswith(f"{FENCE_SECRETS}/")]:
+        session.warn(
+            f"{disk} may still hold the secrets in these shared files: {named(others)}. "
+            "Unless you destroy that copy, change them"
+        )
 
 
 def warn_about_replacement(session: Session) -> None:
     """Say what the administrator must do about the shared files when replacing a node."""
-    if secrets(session):
-        session.warn(
-            "The replaced node's disk may still hold the secrets in the shared files: "
-            "wipe the disk, or change the secrets."
-        )
+    warn_about_secrets(session, "the replaced node's disk")
     with suppress(TotemdClientError):
         if session.connect_store(REPLY_TIMEOUT_S).status()["reason"] == "no_majority":
             session.warn(

@@ -516,7 +516,10 @@ def config_rollback(version: int | None = None) -> Request[ChangeOutcome]:
 
 
 def config_rotate_key() -> Request[ChangeOutcome]:
-    """Switch the ring to a new encryption key, which is distributed to all nodes automatically. No message is lost."""
+    """Switch the ring to a new encryption key, which is distributed to all nodes automatically. No message is lost.
+
+    The nodes keep their own keys, as with `totemctl cluster rotate-key --cluster-key-only`.
+    """
     return Request("config_rotate_key", {}, config_records.decode_outcome)
 
 

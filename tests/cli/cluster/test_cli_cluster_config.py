@@ -412,7 +412,7 @@ def test_progress_of_each_node_is_shown(run: Run, daemon: FakeDaemon, capsys: py
         return SILENCE
 
     daemon.handlers["config_rotate_key"] = later
-    assert run("rotate-key") == 0
+    assert run("rotate-key", "--cluster-key-only") == 0
     assert capsys.readouterr().out == (
         "Version 8, prepared by n1, waiting for n2, n3.\n"
         "Version 8, prepared by n1, n3, waiting for n2.\n"
@@ -659,7 +659,7 @@ def process(daemon: FakeDaemon, *words: str) -> "subprocess.Popen[str]":
 def test_ctrl_c_reports_that_the_change_continues(daemon: FakeDaemon, words: tuple[str, ...]) -> None:
     pending = {**SHOWN, "pending": PENDING}
     daemon.on("config_show", pending)
-    for name in ("config_rollback", "config_rotate_key"):
+    for name in ("config_rollback", "config_renew_keys"):
         daemon.handlers[name] = lambda connection, ident, arguments: SILENCE
     with process(daemon, "cluster", *words) as ctl_process:
         assert ctl_process.stdout is not None
@@ -718,7 +718,7 @@ def test_broken_pipe_during_progress_causes_no_traceback(daemon: FakeDaemon) -> 
         return {**SHOWN, "pending": {**PENDING, "version": next(calls)}}
 
     daemon.handlers["config_show"] = show
-    daemon.handlers["config_rotate_key"] = lambda connection, ident, arguments: SILENCE
+    daemon.handlers["config_renew_keys"] = lambda connection, ident, arguments: SILENCE
     with process(daemon, "cluster", "rotate-key") as ctl_process:
         assert ctl_process.stdout is not None
         assert ctl_process.stderr is not None

@@ -126,6 +126,12 @@ def removed(tmp_path, *options):
         return main(["--socket", str(daemon.path), *options, "node", "remove", "pike"])
 
 
+def test_a_removal_says_when_it_cannot_name_the_secrets(store, tmp_path, capsys):
+    store.on("files_list", {})
+    assert removed(tmp_path) == 0
+    assert "cannot list the secrets" in capsys.readouterr().err
+
+
 def test_a_removal_names_the_secrets_that_the_node_has_seen(store, tmp_path, capsys):
     store.on("files_list", listed([entry("/private/tls", "directory"), entry("/private/tls/key\n.pem")]))
     assert removed(tmp_path) == 0

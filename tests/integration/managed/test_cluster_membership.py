@@ -342,11 +342,11 @@ def test_a_node_never_gets_a_key_from_before_it_joined(lab: LoopbackCluster) -> 
     tope.join(ticket(hake))
     settled([hake, tope])
     before = keys_of(hake)
-    hake.run("rotate-key")
+    hake.run("rotate-key", "--cluster-key-only")
     ling.join(ticket(hake))
     settled([hake, ling, tope])
     assert not keys_of(ling) & before
-    hake.run("rotate-key")
+    hake.run("rotate-key", "--cluster-key-only")
     wait_for(ling.log_tail(), lambda: len(keys_of(ling)) == 2, 15)
     ling.stop()
     wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 2, 15)

@@ -58,8 +58,8 @@ def test_tickets_end_with_their_token_and_any_node_revokes_them(lab):
         derived.append(tickets.invite(session, node=second.name))
     first.ctl("token", "revoke", "web-ann")
 
-    assert "remain valid: helper" in second.ctl("token", "revoke", "visitor").stderr
-    assert "Revoked token helper" in second.ctl("token", "revoke", "visitor", "--descendants").stdout
+    assert "remain valid: helper" in second.ctl("token", "revoke", "visitor", "--keep-descendants").stderr
+    assert "Revoked token helper" in second.ctl("token", "revoke", "visitor").stdout
     assert "on returning" in first.run("invite", "--revoke", by_id, status=1)
     third.start()
     lab.wait_quorate()
@@ -75,10 +75,25 @@ def test_tickets_end_with_their_token_and_any_node_revokes_them(lab):
     assert set(states(first).values()) == {"revoked"}
 
 
+def test_a_rotation_shuts_out_old_disks_unless_a_node_is_absent(lab):
+    nodes = first, second, third = start(lab, 3)
+    old_secrets = secrets(nodes)
+    third.stop()
+    lab.wait_quorate([first, second])
+    partial = first.ask("rotate-key")
+    assert (partial["changed"], partial["node_keys"]) == (True, False)
+    assert f"--without {third.name}" in partial["warnings"][0]
+    third.start()
+    lab.wait_quorate()
+    whole = first.ask("rotate-key")
+    assert (whole["node_keys"], whole["warnings"]) == (True, [])
+    assert not secrets(nodes) & old_secrets
+
+
 def test_a_renewal_shuts_out_old_disks_and_the_named_absent_nodes(lab, tmp_path):
     """[CHG-27] [CHG-29]"""
     nodes = first, second, third = lab.form("hake", "ling", "tope")
-    first.run("rotate-key")
+    first.run("rotate-key", "--cluster-key-only")
     old_version = first.ask("config", "set", "totem.token", "1100")["version"]
     shutil.copy(first.config, tmp_path / "old.conf")
     ticket(second)
@@ -133,6 +148,7 @@ def test_a_witness_is_removed_for_a_renewal_and_then_votes_for_the_new_keys(lab)
     hake, ling = lab.form("hake", "ling")
     with Witness(lab.directory) as witness:
         witness.enrol(hake.socket, ling.socket)
+        assert "witness remove" in hake.ask("rotate-key")["warnings"][0]
         remove, invite, join = map(str.split, re.findall("`totemctl (.*?)`", hake.run(*RENEW, status=1)))
         hake.ctl(*remove)
         hake.run(*RENEW)

@@ -288,14 +288,17 @@ class Chatter(threading.Thread):
             self.joined.set()
 
 
-def test_rotating_the_key_loses_no_message(cluster: LoopbackCluster, nodes: list[LoopbackNode]) -> None:
+@pytest.mark.parametrize("options", [(), ("--cluster-key-only",)])
+def test_rotating_the_key_loses_no_message(
+    cluster: LoopbackCluster, nodes: list[LoopbackNode], options: tuple[str, ...]
+) -> None:
     before = version(nodes[0])
     old = KeyRing.parse(nodes[0].key.read_bytes()).sending
     chatters = [Chatter(node) for node in nodes]
     for chatter in chatters:
         chatter.start()
         assert chatter.joined.wait(10)
-    told = nodes[0].json("cluster", "rotate-key")
+    told = nodes[0].json("cluster", "rotate-key", *options)
     assert (told["accepted"], told["version"], told["confirmed"]) == (True, version(nodes[2]), True)
     assert told["version"] > before
     time.sleep(0.7)
@@ -316,7 +319,10 @@ def test_rotating_the_key_loses_no_message(cluster: LoopbackCluster, nodes: list
     assert len(rings) == 1
     keys = KeyRing.parse(rings.pop())
     assert keys.sending != old
-    retry_until("the old key to be retired", lambda: old in KeyRing.parse(nodes[1].key.read_bytes()).retired)
+    if told["node_keys"]:
+        assert old not in keys.all()
+    else:
+        retry_until("the old key to be retired", lambda: old in KeyRing.parse(nodes[1].key.read_bytes()).retired)
 
 
 def test_a_node_that_was_away_catches_up_with_changes_and_keys(

@@ -2,6 +2,7 @@
 
 from typing import Annotated, Final, TypeAlias
 
+from totemd.admin import replica_setup
 from totemd.admin.configuration import proposals
 from totemd.admin.configuration.proposals import Change, Comment, RollbackAfter, as_invalid
 from totemd.admin.errors import CommandError
@@ -71,6 +72,13 @@ class Validation:
     diff: str
     after_restart: tuple[str, ...] = ()
     outcome: ChangeOutcome | None = None
+
+
+@record
+class Rotation(Change):
+    """A new cluster key. `node_keys` says whether the nodes' own keys are new too, which shuts out old disks."""
+
+    node_keys: bool = False
 
 
 def sees_secrets(session: Session) -> bool:
@@ -210,33 +218,49 @@ def roll_back_configuration(session: Session, version: Version) -> Change:
     Declaration(
         "Rotate the key",
         "cluster rotate-key",
-        "Absent nodes get the new key when they return, unless the nodes' keys are renewed too. That shuts out "
-        "absent nodes and all earlier disks and snapshots, and revokes all tickets.",
+        "Earlier disks and snapshots of the nodes cannot rejoin, and all join tickets are revoked. "
+        "No node is shut out unless you name it.",
         route="POST /rotate-key",
         right="config_rotate_key",
     )
 )
 def rotate_key(
     session: Session,
-    node_keys: Annotated[bool, Field("Also renew the nodes' own keys, and erase all old keys")] = False,
+    node_keys: Annotated[bool, Field("Fail if the nodes' own keys cannot be renewed")] = False,
     without: Annotated[str, Field("Absent nodes to shut out, separated by commas (optional)", 0, WHAT_MAX)] = "",
     forget_removed: Annotated[bool, Field("Removed and replaced hosts will never start again")] = False,
-) -> Change:
-    """Replace the cluster's encryption key, without downtime."""
-    if not node_keys:
-        if without or forget_removed:
-            raise CommandError("--without and --forget-removed need --node-keys", "usage")
-        return proposals.propose(session, requests.config_rotate_key())
-    arguments = {"without": without, "forget_removed": forget_removed}
-    change = proposals.propose(session, requests.Request("config_renew_keys", arguments, decode_outcome))
+    cluster_key_only: Annotated[bool, Field("Keep the nodes' own keys, and the join tickets")] = False,
+) -> Rotation:
+    """Replace the cluster's encryption key and the nodes' own keys, without downtime."""
+    needs_renewal = bool(node_keys or without or forget_removed)
+    if cluster_key_only:
+        if needs_renewal:
+            raise CommandError("--cluster-key-only excludes --node-keys, --without and --forget-removed", "usage")
+        return _rotate_cluster_key(session)
+    request = requests.Request(
+        "config_renew_keys", {"without": without, "forget_removed": forget_removed}, decode_outcome
+    )
+    try:
+        change = proposals.propose(session, request)
+    except Refused as refusal:
+        if needs_renewal or refusal.code != "failed_operation":
+            raise
+        # Whatever keeps the nodes from renewing their keys must not keep a leaked cluster key in use.
+        rotation = _rotate_cluster_key(session)
+        session.warn(
+            "the cluster key is replaced, but a copy of a node's disk may still fetch it, because the renewal of the "
+            f"nodes' own keys is left to do: {refusal.message}"
+        )
+        return rotation
     session.progress("The members have new keys, and have erased the old ones. All tickets are revoked.")
     for name in without.replace(",", " ").split():
         session.warn(
             f"{name} is shut out. To bring it back, stop its daemon, run `totemctl cluster invite --replace {name}` "
             "here, and then `totemctl cluster join --replace` there"
         )
-    session.warn(
-        "an old disk or backup still has the secrets that were in the shared files: replace them. If remote access "
-        "is enabled, also run `totemctl web enable --new-authority`"
-    )
-    return change
+    replica_setup.warn_about_secrets(session, "an old disk or backup")
+    return change.extended(Rotation, node_keys=True)
+
+
+def _rotate_cluster_key(session: Session) -> Rotation:
+    return proposals.propose(session, requests.config_rotate_key()).extended(Rotation)

@@ -34,7 +34,12 @@ def about_withheld(paths: Sequence[str]) -> str:
     """Say in few words what a backup by an API token lacks; or return ""."""
     if not paths:
         return ""
+    return f"{counted(len(paths), 'secret file')}, which only root on a node can back up: {named(paths)}"
+
+
+def named(paths: Sequence[str]) -> str:
+    """List the first of `paths` for a warning."""
     names = ", ".join(printable(path[:_PATH_LENGTH_MAX]) for path in paths[:NAMED_MAX])
     if len(paths) > NAMED_MAX:
         names += f" and {len(paths) - NAMED_MAX} more"
-    return f"{counted(len(paths), 'secret file')}, which only root on a node can back up: {names}"
+    return names

@@ -110,8 +110,10 @@ def remove_node(
         action = "stopping the node's daemon, then removing the node" if force else "removing the node"
         session.progress(f"{action}, waiting up to {timeout_s:g} s")
         found = session.ask(requests.cluster_remove(node, force=force), timeout_s)
-    removal = decode(Removal, found, secrets=replica_setup.secrets(session))
+    secrets = replica_setup.secrets(session)
+    removal = decode(Removal, found, secrets=secrets or ())
     replica_setup.forget_device(session, removal.nodeid)
+    replica_setup.warn_about_own_secrets(session, secrets, "the node's disk")
     return removal
 
 
@@ -128,6 +130,8 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
     """Remove this node from the cluster permanently, and stop its daemon."""
     spare_quorum_in_removal(session, session.daemon.welcome.nodeid, timeout_s)
     with evacuated(session, None, timeout_s, moves=True):
+        # Asked first, because a node that has left has no quorum.
+        secrets = replica_setup.secrets(session)
         session.progress("giving up this node's votes")
         found = session.ask(requests.cluster_leave(), timeout_s)
         session.progress("waiting for the daemon to stop")
@@ -137,8 +141,9 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
         for notice in release_managed_units():
             session.warn(notice)
     unload_after_leaving(session)
-    departure = decode(Departure, found, secrets=replica_setup.secrets(session), ended=ended)
+    departure = decode(Departure, found, secrets=secrets or (), ended=ended)
     replica_setup.forget_device(session, departure.nodeid)
+    replica_setup.warn_about_own_secrets(session, secrets, "this node's disk")
     return departure
 
 

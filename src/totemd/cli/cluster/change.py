@@ -47,10 +47,8 @@ def rollback(arguments: Namespace) -> int:
 
 def rotate_key(arguments: Namespace) -> int:
     """Run `totemctl cluster rotate-key`."""
-    without = ",".join(arguments.without or ())
-    return run_change(
-        arguments, lambda session: versions.rotate_key(session, arguments.node_keys, without, arguments.forget_removed)
-    )
+    given = arguments.node_keys, ",".join(arguments.without or ()), arguments.forget_removed, arguments.cluster_key_only
+    return run_change(arguments, lambda session: versions.rotate_key(session, *given))
 
 
 def renew_session(arguments: Namespace) -> int:
@@ -174,7 +172,7 @@ def _facts(result: Change, warnings: list[str]) -> dict[str, object]:
     if result.dry_run:
         keys += ["dry_run", "difference", "reasons", "after_restart", "warnings"]
     elif result.changed:
-        keys += ["confirmed", "after_restart", "not_stored", "warnings"]
+        keys += ["confirmed", "after_restart", "not_stored", "node_keys", "warnings"]
     elif warnings:
         keys += ["warnings"]
     return {key: facts[key] for key in keys if key in facts}

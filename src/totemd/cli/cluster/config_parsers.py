@@ -259,34 +259,34 @@ def _add_keys(commands: Commands) -> None:
     rotate = commands.add(
         "rotate-key",
         "cli.cluster.change:rotate_key",
-        "replace the cluster key without downtime",
+        "replace the cluster's and the nodes' keys without downtime",
         "Generate a new key, send it to every node encrypted for that node only, and switch all nodes to it at once. "
         "Messages keep flowing: packets in transit under the old key are still accepted briefly.",
         f"""\
-The command shows each node's progress. If a node cannot accept the new key, nothing changes. Absent nodes receive the
-new key when they return, provided they are still in the nodelist. Once all nodes have switched, the old key can no
-longer be used to read or send packets.
+Each node also gets a new key of its own, all old keys are erased, and all join tickets are revoked. A copy of a node's
+disk can then no longer rejoin or fetch the cluster key.
 
-A copy of a node's disk can fetch the new key like an absent node. To prevent that, use --node-keys. If nodes are
-absent, the command then names them and changes nothing.
+That is impossible while a node is absent, with a witness, or until you confirm that removed hosts stay off. The command
+then replaces only the cluster key, which absent nodes receive when they return, and says what is left to do.
 
 {CHANGE_EXIT_HELP}""",
     )
+    rotate.add_argument("--node-keys", action="store_true", help="fail if the nodes' own keys cannot be renewed")
     rotate.add_argument(
-        "--node-keys",
+        "--cluster-key-only",
         action="store_true",
-        help="also renew the nodes' own keys, erase all old keys and revoke all tickets",
+        help="keep the nodes' own keys and the tickets, so that snapshots of the nodes can still rejoin",
     )
     rotate.add_argument(
         "--without",
         action="append",
         metavar="NODE,...",
-        help="with --node-keys: shut out these absent nodes, which must then join again",
+        help="shut out these absent nodes, which must then join again; implies --node-keys",
     )
     rotate.add_argument(
         "--forget-removed",
         action="store_true",
-        help="with --node-keys: confirm that removed and replaced hosts will never start again",
+        help="confirm that removed and replaced hosts will never start again; implies --node-keys",
     )
     keygen = commands.add(
         "keygen",

@@ -109,11 +109,11 @@ class KeyRenewal:
         try:
             public_keys |= await self._ask(Step.PREPARE, nodes, version)
         except OperatorError as error:
-            raise OperatorError(f"no key was replaced, but tickets may have been revoked: {error}") from None
+            raise OperatorError(f"no node's key was replaced, but tickets may have been revoked: {error}") from None
 
         def compose(base: Change) -> str:
             if base.version != version or self._participants(without) != nodes:
-                raise OperatorError(f"no key was replaced, because {_OVERTAKEN}; repeat this command")
+                raise OperatorError(f"no node's key was replaced, because {_OVERTAKEN}; repeat this command")
             return with_public_keys(base.text, public_keys)
 
         what = RENEWAL_TITLE

@@ -70,6 +70,7 @@ export function remarks(reply, headers) {
   const warnings = [
     ...(reply.warnings ?? JSON.parse(headers.get("Totemd-Warnings") ?? "[]")),
     ...Object.entries(reply.refused ?? {}).map(([node, reason]) => `Node ${node} refused: ${reason}`),
+    ...(reply.secrets ?? []).map((path) => `Replace the secret in ${path}: the removed node may have seen it.`),
     ...(reply.silent ?? []).map((node) => `Node ${node} did not reply.`),
     ...(reply.after_restart ?? []).map((key) => `${key} takes effect after a restart.`),
   ];
