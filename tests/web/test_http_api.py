@@ -158,7 +158,7 @@ def test_viewers_read_consistently_and_see_leases(cluster, api, capsys):
 
 
 @pytest.mark.slow
-def test_reads_fail_while_the_other_replica_is_away(cluster, api, capsys):
+def test_reads_fail_while_the_other_replica_is_away(cluster, api):
     api("PUT", "/files/d/lonely", b"x")
     cluster.stores[1].stop()
     try:
@@ -167,7 +167,7 @@ def test_reads_fail_while_the_other_replica_is_away(cluster, api, capsys):
             assert "allow_stale=true" in api("GET", path, role="viewer", status=503).body["error"]
             assert api("GET", f"{path}?allow_stale=true", role="viewer").headers["Totemd-Stale"] == "no_majority"
             api("GET", f"{path}?consistent=true", role="viewer", status=503)
-        logged_in = session(cluster, capsys, "--role", "viewer")
+        logged_in = cluster.tokens["viewer"]
         for page in ("/view/files?path=/d", "/view/locks?after="):
             assert "stale=1" in str(cluster.web.ask("GET", page, logged_in).body)
             assert "data may be outdated" in str(cluster.web.ask("GET", f"{page}&stale=1", logged_in).body)

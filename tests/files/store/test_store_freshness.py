@@ -210,3 +210,24 @@ def test_a_frozen_store_does_not_answer_before_it_has_read_its_backlog(cluster, 
         finally:
             cluster.heal()
             cluster.wait()
+
+
+def test_reads_in_the_majority_go_on_while_a_node_fails(cluster):
+    first, second, last = cluster.nodes
+    put(first, b"old")
+    ends_at = time.monotonic() + 5
+
+    def write():
+        while time.monotonic() < ends_at:
+            put(second, b"new")
+
+    with open_files(first.files_socket) as files, ThreadPoolExecutor() as pool:
+        writing = pool.submit(write)
+        last.pause()
+        try:
+            while time.monotonic() < ends_at:
+                assert files.get("/a").data in (b"old", b"new")
+            writing.result()
+        finally:
+            last.resume()
+            cluster.wait()
