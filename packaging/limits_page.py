@@ -223,7 +223,11 @@ FILES: Final[Rows] = (
             f"{count(history_requests.OLD_MAX)} of one path are listed"
         ),
     ),
-    ("[Rescued files](mount.md#rescued-files) on each node", count(rescue.FILES_MAX), f"with {size(rescue.BYTES_MAX)}"),
+    (
+        "[Rescued files](mount.md#rescued-files) on each node",
+        count(rescue.FILES_MAX),
+        f"with {size(rescue.BYTES_MAX)}, for root; as much again for all other users",
+    ),
     ("Lines in the cluster log", count(messages.LOG_MAX), f"of {count(messages.LOG_TEXT_MAX)} characters each"),
     ("Values that a node publishes", count(messages.VALUES_MAX), f"with {size(messages.VALUES_BYTES_MAX)} in total"),
 )

@@ -128,6 +128,11 @@ def is_closed_to_tokens(path: str, *, or_below: bool = False) -> bool:
     return any(f"{path}/".startswith(top) or (or_below and top.startswith(f"{path}/")) for top in tops)
 
 
+def is_closed_to_the_mount(path: str) -> bool:
+    """Return whether the store refuses any content that the mount writes to the file at `path`."""
+    return path == QUOTAS or any(row.writers is Writers.RUNNERS and path.startswith(f"{row.path}/") for row in RESERVED)
+
+
 def reserved_for(writers: Writers) -> dict[tuple[str, ...], Subtree]:
     """Return the subtrees that have these writers, by the names in their paths."""
     return {tuple(row.path.split("/")[1:]): row for row in RESERVED if row.writers is writers}

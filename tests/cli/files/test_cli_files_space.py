@@ -15,7 +15,7 @@ from totemd.diagnosis.health.measure import with_usage
 from totemd.diagnosis.health.model import StoreStatus
 from totemd.files.core.rights import Caller
 from totemd.files.reserved import QUOTAS
-from totemd.files.store import server
+from totemd.files.store import interface, server
 
 pytestmark = pytest.mark.realtime
 
@@ -110,12 +110,46 @@ def test_a_directory_beyond_its_quota_returns_from_a_backup(ctl, files, tmp_path
     assert rows(ctl("quota")) == [("/zoo", 3 * 2**20, 3)]
 
 
+@pytest.mark.parametrize(
+    "step",
+    [
+        {"do": "rights", "mode": 0o664},
+        {"do": "rights", "owner": "ann"},
+        {"do": "put", "data": b""},
+        {"do": "put", "data": b"1M 0 /apps\n"},
+        {"do": "put", "data": b"1 0 /apps\r\n1 0 apps/..\n"},
+        {"do": "rename", "to": "/aside"},
+        {"do": "rename", "path": "/apps/readme", "to": QUOTAS},
+    ],
+)
+def test_no_change_of_their_file_turns_the_quotas_off(step, ctl, files):
+    ctl("quota /apps --total 1K")
+    before = files.get(QUOTAS)
+    for target in QUOTAS, before.ident:
+        with pytest.raises(Refused, match="totemctl files quota"):
+            files.change([{"path": target, **step}])
+    assert files.get(QUOTAS) == before
+
+
+def test_quotas_that_were_damaged_before_are_reported_and_restored(ctl, files, tmp_path, monkeypatch, capsys):
+    with monkeypatch.context() as older:
+        older.setattr(interface, "check_quotas_step", lambda *given, is_mount: None)
+        files.put(QUOTAS, b"1024 0 /apps\nnonsense\n", mode=0o664)
+    assert main(["files", "quota"]) == 0
+    assert "do not apply" in capsys.readouterr().err
+    monkeypatch.delenv("TOTEMD_SOCKET")
+    ctl(f"backup {tmp_path}/all.tar")
+    ctl(f"import {tmp_path}/all.tar --replace")
+    restored = files.get(QUOTAS)
+    assert (restored.data, restored.mode) == (b"1024 0 /apps\n", 0o644)
+
+
 def test_a_tree_can_be_replaced_while_records_take_the_files_beyond_their_limits(ctl, files, tmp_path, monkeypatch):
     monkeypatch.delenv("TOTEMD_SOCKET")
     ctl(f"backup {tmp_path}/all.tar")
     files.put("/apps/readme", b"x" * 50)
     files.set_limits(total_bytes=950, entries=6)
-    files.put(QUOTAS, b"\n")
+    files.put(QUOTAS, b"1 0 /x\n")
     ctl(f"import {tmp_path}/all.tar --replace")
     assert files.get("/apps/readme").data == bytes(50)
 

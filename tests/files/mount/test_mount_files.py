@@ -8,6 +8,7 @@ import shutil
 import threading
 import time
 from contextlib import contextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -19,15 +20,17 @@ from markers import examples
 from totemd.admin.files.secrecy import erase_file_versions
 from totemd.admin.session import Session
 from totemd.client import open_files
+from totemd.client._files import Files, connector
 from totemd.files.core.tree import Limits
 from totemd.files.mount import calls as mount_calls
 from totemd.files.mount import entries as mount_entries
 from totemd.files.mount import requests as mount_requests
 from totemd.files.mount import rescue as mount_rescue
+from totemd.files.mount import reservations as mount_reservations
 from totemd.files.mount import wire as mount_wire
 from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.inodes import TOP
-from totemd.files.mount.operations import RENAME_NOREPLACE, Operations
+from totemd.files.mount.operations import RENAME_NOREPLACE, Operations, Space
 from totemd.files.mount.snapshots import Budget
 from totemd.files.mount.threads import Threads
 from totemd_lab.waiting import wait_until
@@ -123,8 +126,8 @@ class Program:
         with self.open(flags) as number:
             self.pwrite(number, data, 0)
 
-    def read(self):
-        with self.open(os.O_RDONLY) as number:
+    def read(self, path="/f"):
+        with self.open(os.O_RDONLY, path) as number:
             return self.mount.read(number, 1 << 20, 0)
 
 
@@ -178,30 +181,29 @@ def test_a_file_behaves_like_a_local_one(lives, program, files, tmp_path):
         assert files.get("/f").data == program.read() == local.read_bytes()
 
 
-FATES = st.sampled_from(["", "told", "done", "lost"])
+FATES = st.sampled_from(["told", "done", "lost"])
 
 
 @given(turns=st.lists(st.tuples(st.integers(0, 2), FATES), max_size=12))
 @example(turns=[(0, "done"), (0, "told")])
-@example(turns=[(0, "done"), (1, "told"), (0, "lost"), (0, "done"), (1, "told"), (0, "")])
+@example(turns=[(0, "done"), (1, "told"), (0, "lost"), (0, "done"), (1, "told"), (0, "told")])
 @settings(max_examples=examples(20), suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_appends_are_applied_exactly_once(turns, lonely, files):
+def test_an_append_is_stored_once_before_it_succeeds(turns, lonely, files):
     files.put("/f", b"")
     programs = [Program(lonely) for _ in range(3)]
     numbers = [program.begin(os.O_WRONLY | os.O_APPEND) for program in programs]
-    said = [[], [], []]
+    stored = b""
     for turn, (who, fate) in enumerate(turns):
-        programs[who].pwrite(numbers[who], f"{who} {turn}\n".encode(), 0)
-        said[who].append(f"{who} {turn}")
-        if fate:
-            programs[who].calls.fate = fate
-            told = refused(lambda who=who: programs[who].mount.fsync(numbers[who]))
-            assert told == (None if fate == "told" else errno.ETIMEDOUT)
-            programs[who].calls.fate = "told"
+        line = f"{who} {turn}\n".encode()
+        programs[who].calls.fate = fate
+        told = refused(partial(programs[who].pwrite, numbers[who], line, 0))
+        assert told == (None if fate == "told" else errno.ETIMEDOUT)
+        programs[who].calls.fate = "told"
+        stored += b"" if fate == "lost" else line
+        assert files.get("/f").data == stored
     for program, number in zip(programs, numbers, strict=True):
         program.close(number)
-    lines = files.get("/f").data.decode().splitlines()
-    assert [[line for line in lines if line.startswith(str(who))] for who in range(3)] == said
+    assert files.get("/f").data == stored
 
 
 def test_a_reader_gets_one_version_and_then_the_next(program, files):
@@ -314,7 +316,7 @@ def test_many_open_files_do_not_block_writers(lonely, files):
     assert program.read() == b"y" * 30
     for number in opened:
         program.close(number)
-    assert (budget.free_bytes, program.mount.backend.reserved_bytes) == (100, 0)
+    assert (budget.free_bytes, program.mount.backend.reservations.growth_bytes) == (100, {})
 
 
 def test_rename_noreplace_keeps_the_existing_file(program, files):
@@ -573,28 +575,98 @@ def small(files):
     files.set_limits(total_bytes=Limits().total_bytes)
 
 
+@pytest.fixture(params=["total", "quota"])
+def tight(request, files):
+    """Leave a directory 100 bytes, by the total size or by a quota above it, and return its path."""
+    files.make_directory("/a")
+    files.make_directory("/a/d", mode=0o777)
+    if request.param == "total":
+        request.getfixturevalue("small")
+    else:
+        files.put("/totemd-quotas", b"100 0 /a\n999 0 /a/d\n")
+    return "/a/d"
+
+
 @given(old=st.integers(0, 50), new=st.integers(1, 120), flags=st.sampled_from([os.O_TRUNC, os.O_APPEND, 0]))
 @settings(max_examples=examples(30), suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_write_fails_exactly_if_the_quota_would_be_exceeded(old, new, flags, program, files, small):
-    files.put("/f", b"o" * old)
-    files.put("/other", bytes(50))
+def test_write_fails_exactly_if_the_quota_would_be_exceeded(old, new, flags, program, files, tight):
+    path = f"{tight}/f"
+    files.put(path, b"o" * old)
+    files.put(f"{tight}/other", bytes(50))
     wanted = {os.O_TRUNC: b"n" * new, os.O_APPEND: b"o" * old + b"n" * new, 0: b"n" * new + b"o" * (old - new)}[flags]
-    number = program.begin(os.O_WRONLY | flags)
+    number = program.begin(os.O_WRONLY | flags, path)
     error = refused(lambda: program.pwrite(number, b"n" * new, 0))
     assert refused(lambda: program.close(number)) == (error if flags == os.O_TRUNC else None)
-    assert (error, files.get("/f").data) == ((None, wanted) if len(wanted) <= 50 else (errno.ENOSPC, b"o" * old))
-    assert (program.read(), program.said) == (files.get("/f").data, [])
+    assert (error, files.get(path).data) == ((None, wanted) if len(wanted) <= 50 else (errno.ENOSPC, b"o" * old))
+    assert (program.read(path), program.said) == (files.get(path).data, [])
 
 
-def test_a_directorys_quota_gives_enospc(program, files, rescued):
+def test_a_quota_fails_each_kind_of_growth_and_shows_in_statfs(program, files):
     files.make_directory("/d")
     files.put("/d/f", b"old")
+    files.put("/big", bytes(6))
     files.put("/totemd-quotas", b"5 1 /d\n")
-    number = program.begin(os.O_WRONLY, "/d/f")
-    program.pwrite(number, bytes(6), 0)
-    assert refused(lambda: program.close(number)) == errno.ENOSPC
-    assert refused(lambda: program.begin(os.O_WRONLY, "/d/g")) == errno.ENOSPC
+    mount, directory = program.mount, program.at("/d")
+    with program.open(os.O_WRONLY, "/d/f") as number:
+        changes = {
+            "write": lambda: program.pwrite(number, bytes(6), 0),
+            "ftruncate": lambda: mount.truncate(program.at("/d/f"), 6, number),
+            "truncate": lambda: mount.truncate(program.at("/d/f"), 6),
+            "create": lambda: program.begin(os.O_WRONLY, "/d/g"),
+            "mkdir": lambda: mount.mkdir(directory, "g", 0o755),
+            "rename": lambda: mount.rename(program.top, "big", directory, "f", 0),
+        }
+        for name, change in changes.items():
+            assert (name, refused(change)) == (name, errno.ENOSPC)
     assert [(entry.path, entry.size) for entry in files.list("/d")] == [("/d/f", 3)]
+    assert mount.statfs(directory) == mount.statfs(program.at("/d/f")) == Space(5, 2, 1, 0)
+    assert mount.statfs(program.top).bytes_ == Limits().total_bytes
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_users_open_files_leave_room_for_others(is_removed, program, files, small, monkeypatch):
+    monkeypatch.setattr(mount_reservations, "USER_HELD_BYTES_MAX", 100)
+    files.make_directory("/d", mode=0o777)
+    files.put("/totemd-quotas", b"25 0 /d\n")
+    program.uid, program.gid = pwd.getpwnam("nobody")[2:4]
+    errors = []
+    for name in "abcdefgh":
+        number = program.begin(os.O_WRONLY, f"/d/{name}")
+        if is_removed:
+            files.remove(f"/d/{name}")
+        errors.append(refused(partial(program.pwrite, number, bytes(15), 0)))
+    assert errors == ([None] * 6 + [errno.ENOMEM] * 2 if is_removed else [None] + [errno.ENOSPC] * 7)
+    program.uid = program.gid = 0
+    program.write(bytes(70))
+    assert files.stat("/f").size == 70
+
+
+def test_a_commit_that_ends_during_the_check_for_space_is_counted(program, files, tight, monkeypatch):
+    first, second = (program.begin(os.O_WRONLY, f"{tight}/{name}") for name in "fg")
+    program.pwrite(first, bytes(60), 0)
+    entries = program.mount.backend.entries
+
+    def overtaken(ident):
+        monkeypatch.undo()
+        capacity = entries.capacity(ident)
+        program.close(first)
+        return capacity
+
+    monkeypatch.setattr(entries, "capacity", overtaken)
+    assert refused(lambda: program.pwrite(second, bytes(41), 0)) == errno.ENOSPC
+    program.pwrite(second, bytes(40), 0)
+    program.close(second)
+
+
+def test_a_file_whose_commit_the_store_would_refuse_does_not_open_for_writing(program, lonely, files):
+    files.put("/totemd-quotas", b"5 1 /d\n")
+    with Files(connector(lonely.socket, "contender", role="runner"), 30.0) as runner:
+        for name in "", "/nodes":
+            runner.make_directory(f"/totemd-services{name}")
+        runner.put("/totemd-services/nodes/1", b"{}")
+    for path in "/totemd-quotas", "/totemd-services/nodes/1":
+        assert (path, refused(partial(program.begin, os.O_WRONLY | os.O_TRUNC, path))) == (path, errno.EACCES)
+    assert refused(lambda: program.mount.remove(program.top, "totemd-quotas", is_directory=False)) == errno.EACCES
 
 
 def test_drafts_share_the_quota_and_an_incomplete_one_is_not_committed(program, files, small, rescued):
@@ -660,6 +732,17 @@ def test_rescued_files_are_bounded_and_reported_when_the_store_is_back(program, 
         lonely.start()
     assert wait_until(lambda: any(" writes to the cluster failed in total" in note["text"] for note in notes), 20)
     assert not any("secret" in note["text"] for note in notes)
+
+
+@pytest.mark.parametrize("limit", ["FILES_MAX", "BYTES_MAX"])
+def test_a_user_who_floods_the_rescued_files_displaces_no_others(limit, program, rescued, monkeypatch):
+    monkeypatch.setattr(mount_rescue, limit, 4)
+    rescue = program.mount.backend.rescue
+    rescue.prepare()
+    for uid, contents in (0, "ABCD"), (1000, "ab"), (1001, "0123456789"):
+        for content in contents:
+            rescue.save("/f", content.encode(), "why", uid)
+    assert "".join(place.read_text() for place in sorted(rescued[0].iterdir())) == "ABCDab89"
 
 
 def test_opening_for_writing_needs_an_answer_of_the_cluster(lonely, files, monkeypatch):

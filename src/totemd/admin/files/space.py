@@ -24,6 +24,10 @@ _Limit: TypeAlias = Annotated[int | None, Field("Limit", 0, 2**63 - 1)]
 
 _ATTEMPTS: Final = 20
 _ONLY_ROOT: Final = "only root may list or set quotas; `totemctl files du` shows those of your directories"
+_ALL_OFF: Final = (
+    f"the quotas in {QUOTAS} do not apply, because it is not a file that only root can write: "
+    "give it the owner root and the mode 600, or set the quotas again"
+)
 
 
 # The API adds warnings to a result, so it needs another name than the `FileUsage` within the store's status.
@@ -52,7 +56,7 @@ def show_file_usage(session: Session, path: FilePath = "/", depth: _Depth = 1, s
 def list_file_quotas(session: Session, stale: Stale = False) -> tuple[DirectoryUsage, ...]:
     """List the directories that have a quota, with their usage."""
     session.check_current(stale)
-    _, stored = _stored(session.store)
+    _, stored = _stored(session)
     return tuple(_usage(session.store, names, quota) for names, quota in sorted(stored.items()))
 
 
@@ -69,7 +73,7 @@ def set_file_quota(
     if total_bytes or entries:
         _check_settable(session, names)
     for _ in range(_ATTEMPTS):
-        version, stored = _stored(files)
+        version, stored = _stored(session)
         before = stored.pop(names, Amount())
         wanted = Amount(
             before.bytes if total_bytes is None else total_bytes, before.entries if entries is None else entries
@@ -94,12 +98,14 @@ def _check_settable(session: Session, names: Names) -> None:
         raise CommandError(f"{printable(path)} is not a directory", "not_a_directory")
 
 
-def _stored(files: Files) -> tuple[int, dict[Names, Amount]]:
-    """Return the version of the quotas' file, and the quotas that the replicas find in it."""
+def _stored(session: Session) -> tuple[int, dict[Names, Amount]]:
+    """Return the version of the quotas' file, and the quotas that the replicas find in it. Warn of any damage."""
+    files = session.store
     entry = find(files, QUOTAS)
     if entry is None:
         return 0, {}
     if entry.kind != "file" or not root_only([entry]):
+        session.warn(_ALL_OFF)
         return entry.version, {}
     try:
         entry = files.get(QUOTAS)
@@ -107,6 +113,8 @@ def _stored(files: Files) -> tuple[int, dict[Names, Amount]]:
         if error.code == "access":
             raise Refused("access", _ONLY_ROOT) from None
         raise
+    if not quotas.is_intact(entry.data or b""):
+        session.warn(f"{QUOTAS} is damaged, so quotas may be missing: set them again")
     return entry.version, quotas.parse(entry.data or b"")
 
 

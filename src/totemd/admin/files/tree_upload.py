@@ -17,8 +17,10 @@ from totemd.admin.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploa
 from totemd.client import FileEntry, Files
 from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
+from totemd.files.core import quotas
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
+from totemd.files.reserved import QUOTAS
 from totemd.ha.core.model.paths import is_runtime_state
 from totemd.record import replace
 
@@ -29,8 +31,25 @@ def path_of(directory: str, names: Sequence[str]) -> str:
 
 
 def without_runtime_state(items: Iterable[Item], directory: str) -> list[Item]:
-    """Filter an upload to `directory`: drop the files in which highly available services keep their run-time state."""
-    return [item for item in items if not is_runtime_state(path_of(directory, item.names))]
+    """Filter an upload to `directory`: drop the files in which highly available services keep their run-time state.
+
+    Also repair the quotas' file, which the store would otherwise refuse.
+    """
+    kept = []
+    for item in items:
+        path = path_of(directory, item.names)
+        if path == QUOTAS and item.kind == FILE:
+            kept += _valid_quotas(item)
+        elif not is_runtime_state(path):
+            kept.append(item)
+    return kept
+
+
+def _valid_quotas(item: Item) -> list[Item]:
+    data = quotas.content_of(quotas.parse(item.read()))
+    if not data:
+        return []
+    return [replace(item, owner="root", mode=item.mode & ~0o022, size=len(data), read=lambda: data)]
 
 
 def refused_metadata(uploader: Uploader, directory: str, warn: Callable[[str], None]) -> tuple[str, ...]:

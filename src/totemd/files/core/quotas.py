@@ -44,6 +44,12 @@ def parse(data: bytes) -> dict[Names, Amount]:
     return quotas
 
 
+def is_intact(data: bytes) -> bool:
+    """Return whether the content has quotas, and no line that `parse` ignores or that a later one overrides."""
+    lines = [line for line in data.split(b"\n") if line]
+    return 0 < len(parse(data)) == len(lines)
+
+
 def content_of(quotas: Mapping[Names, Amount]) -> bytes:
     """Return the content of the file for these quotas."""
     lines = [f"{quota.bytes} {quota.entries} /{'/'.join(names)}\n" for names, quota in sorted(quotas.items())]

@@ -46,7 +46,8 @@ def _roots_in(tree: Tree, names: Names) -> Amount:
     return Amount(total.root_bytes, total.root_entries)
 
 
-def _below(tree: Tree, names: Names) -> Amount:
+def used_below(tree: Tree, names: Names) -> Amount:
+    """Return what counts against a quota of this directory."""
     entry = tree.find("/".join(names))
     if entry is None:
         return Amount()
@@ -90,7 +91,7 @@ class SpaceCheck:
                 affected += [directory for directory in self._quotas if directory[: len(names)] == names]
             for directory in affected:
                 if directory in self._quotas and directory not in self._directories_before:
-                    self._directories_before[directory] = _below(self._tree, directory)
+                    self._directories_before[directory] = used_below(self._tree, directory)
 
     def _names(self, target: str | int) -> Names:
         if isinstance(target, str):
@@ -106,7 +107,7 @@ class SpaceCheck:
             self._check_limits(self._rooms_before)
 
     def _check_quota(self, directory: Names, before: Amount) -> None:
-        after = _below(self._tree, directory)
+        after = used_below(self._tree, directory)
         for unit, was, now, most in zip(Amount._fields, before, after, self._quotas[directory], strict=True):
             if most and now > max(most, was):
                 raise FileError(

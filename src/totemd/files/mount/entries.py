@@ -12,12 +12,14 @@ from typing import Any, Final
 
 from totemd.client.records import as_map
 from totemd.client.requests import Request
-from totemd.files.core.entry import ROOT
 from totemd.files.mount.calls import StoreCalls
 from totemd.files.store.stamps import FILE_NAME, StampReader
+from totemd.files.usage import DirectoryUsage
 from totemd.record import record
 
 CACHED_MAX: Final = 100_000
+
+CAPACITIES_MAX: Final = 1000
 
 SWEEP_KEYS: Final = 512
 """The least growth of the cache between two sweeps, and the number of dropped keys that is worth a reclaim."""
@@ -88,11 +90,23 @@ class Stat:
 
 
 @record
-class Quota:
-    """The size limit of one file, and the free space of the file system."""
+class Capacity:
+    """What limits a file: the size limit of one file, the file system's free space, and the quotas above the file."""
 
     file_bytes: int
     free_bytes: int
+    quotas: tuple[DirectoryUsage, ...]
+
+
+def _quotas(answer: Mapping[str, Any]) -> tuple[DirectoryUsage, ...]:
+    return tuple(
+        DirectoryUsage(row["path"], row["bytes"], row["entries"], row["quota_bytes"], row["quota_entries"])
+        for row in answer.get("quotas", ())
+    )
+
+
+def _capacity(answer: Mapping[str, Any]) -> Capacity:
+    return Capacity(answer["file_bytes"], answer["free_bytes"], _quotas(answer))
 
 
 def _stat(fields: Mapping[str, Any]) -> Stat:
@@ -123,7 +137,8 @@ class _Cache:
         self.stamps = stamps
         self.entries: dict[int | tuple[int, str], tuple[int, Stat]] = {}
         """The cached entries, keyed both by entry id and by the pair of directory id and name."""
-        self.quota: tuple[int, Quota] | None = None
+        self.capacities: dict[int, tuple[int, Capacity]] = {}
+        """By entry id. Any change makes them stale."""
         self.sweep_at = SWEEP_KEYS
 
     def count(self) -> int:
@@ -220,22 +235,26 @@ class Entries:
             if not answer["more"]:
                 return found
 
-    def quota(self) -> Quota:
-        """Return the maximum file size and the free space. Raise OSError if the shared files are read-only now."""
+    def quotas(self, ident: int) -> tuple[DirectoryUsage, ...]:
+        """Return the quotas of an entry and of the directories above it, with their usage."""
+        return _quotas(self._entry("files_stat", ident, "")[1])
+
+    def capacity(self, ident: int) -> Capacity:
+        """Return what limits the growth of a file. Raise OSError if the shared files are read-only now."""
         cache = self._cache
-        known = cache.quota
+        known = cache.capacities.get(ident)
         if known and cache.stamps and known[0] == cache.count() and time.monotonic() < self._alive_until:
             return known[1]
-        answer = self._entry("files_stat", ROOT, "")[1]
+        answer = self._entry("files_stat", ident, "")[1]
         if "file_bytes" not in answer:
             # The replicas may only be comparing their states: wait for the outcome.
             self._calls.probe()
-            answer = self._entry("files_stat", ROOT, "")[1]
+            answer = self._entry("files_stat", ident, "")[1]
         if "file_bytes" not in answer:
             raise OSError(
                 errno.EROFS, "the cluster file system is not writable: run `totemctl files status` to see why"
             )
-        return Quota(answer["file_bytes"], answer["free_bytes"])
+        return _capacity(answer)
 
     def _entry(self, request: str, ident: int, name: str) -> tuple[Stat, Mapping[str, Any]]:
         cache = self._cache
@@ -244,7 +263,9 @@ class Entries:
         entry = _stat(answer)
         cache.put(count, entry, ident, name)
         if "file_bytes" in answer:
-            cache.quota = count, Quota(answer["file_bytes"], answer["free_bytes"])
+            if len(cache.capacities) >= CAPACITIES_MAX:
+                cache.capacities.clear()
+            cache.capacities[entry.ident] = count, _capacity(answer)
         return entry, answer
 
     def _ask(self, request: str, arguments: dict[str, object]) -> Mapping[str, Any]:

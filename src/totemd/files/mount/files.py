@@ -4,6 +4,7 @@ Writes go to a per-file buffer, the *draft*, which all processes of this node se
 cluster atomically at each of these points:
 
 - on fsync(2);
+- on each append, unless the file has a draft already;
 - when the process that opened and wrote the file closes it;
 - when the last descriptor is closed.
 
@@ -18,11 +19,13 @@ import time
 from threading import Lock
 from typing import Final
 
+from totemd.files.core.entry import ROOT
 from totemd.files.core.errors import ERRNOS
 from totemd.files.mount.calls import CHANGE_S, StoreCalls
 from totemd.files.mount.entries import Entries, Stat
 from totemd.files.mount.inodes import Inode
 from totemd.files.mount.rescue import Rescue
+from totemd.files.mount.reservations import Reservation, Reservations, free_bytes_in
 from totemd.files.mount.snapshots import Budget, Fingerprint, Snapshot, fingerprint_of
 
 WRITE_CONFIRMED_S: Final = 0.1
@@ -35,6 +38,8 @@ IN_FLIGHT_S: Final = 60.0
 
 For that long, stat(2) keeps reporting the same size, because the kernel would zero those pages if the file shrank.
 """
+
+RESERVE_TRIES: Final = 10
 
 FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a file for execution."""
@@ -53,8 +58,7 @@ class Backend:
 
         It is never held while waiting for the totemd-files server.
         """
-        self.reserved_bytes = 0
-        """The file system space reserved for the uncommitted writes of all open files on this node."""
+        self.reservations = Reservations()
 
 
 class Draft:
@@ -63,11 +67,12 @@ class Draft:
     # `base` is the content before those writes, and `version` is the file's version at that time. `base` is None if the
     # writes replace the whole file.
 
-    def __init__(self, base: bytes | None, version: int) -> None:
+    def __init__(self, base: bytes | None, version: int, uid: int) -> None:
         self.data = bytearray(base or b"")
         self.base = base
         self.version = version
-        self.only_appends = True
+        self.is_append = False
+        """Whether the only write is one append, which can also follow what other nodes have written meanwhile."""
         self.written_ns = time.time_ns()
         self.mtime_ns: int | None = None
         """An mtime that was set after the last write, as by `cp -p`. It is committed with the content."""
@@ -77,19 +82,19 @@ class Draft:
         """The size and checksum of each content of this file that was sent to the cluster without a definite reply.
 
         Such a write may have succeeded. A retry compares these values with the cluster's copy of the file, so that it
-        does not append the same data twice.
+        does not take its own write for a conflict.
         """
-        self.held_bytes = 0
-        self.reserved_bytes = 0
+        self.reservation = Reservation(uid)
 
 
 class Handle:
-    """The state of one open(2) of a file on the mount. `process` is the pid of the process that opened it."""
+    """The state of one open(2) of a file on the mount. `process` and `uid` are those of the process that opened it."""
 
-    def __init__(self, file: "SharedFile", inode: Inode, flags: int, process: int) -> None:
+    def __init__(self, file: "SharedFile", inode: Inode, flags: int, process: int, uid: int) -> None:
         self.file = file
         self.inode = inode
         self.process = process
+        self.uid = uid
         self.appends = bool(flags & os.O_APPEND)
         self.executes = bool(flags & FMODE_EXEC)
         self.is_mapped = self.executes
@@ -270,7 +275,7 @@ class SharedFile:
     def empty(self, handle: Handle) -> None:
         """Handle O_TRUNC by starting an empty write buffer. Other nodes see the truncation once it is committed."""
         with self._write_lock:
-            self._set_draft(Draft(None, 0))
+            self._set_draft(Draft(None, 0, handle.uid))
             handle.has_truncated = True
 
     def write(self, handle: Handle, data: bytes, offset: int | None) -> None:
@@ -278,18 +283,29 @@ class SharedFile:
         with self._write_lock:
             handle.check()
             draft = self.draft
+            is_append = draft is None and offset is None and not handle.replaces
             try:
                 self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
-                draft = draft or (Draft(None, 0) if handle.replaces else self._new_draft())
+                draft = draft or (Draft(None, 0, handle.uid) if handle.replaces else self._new_draft(handle))
                 begin = len(draft.data) if offset is None else offset
-                self._reserve(draft, max(len(draft.data), begin + len(data)))
+                self._reserve(handle, draft, max(len(draft.data), begin + len(data)))
             except OSError as error:
                 if draft is not None and not draft.base and (draft.base is None or offset is not None):
                     draft.refusal = error
                 raise
             draft.data[begin : begin + len(data)] = bytes(max(0, begin - len(draft.data))) + data
-            draft.only_appends &= offset is None
             self._changed(handle, draft)
+            if is_append:
+                self._commit_append(handle, draft)
+
+    def _commit_append(self, handle: Handle, draft: Draft) -> None:
+        # An append leaves no unfinished file, so it need not wait for close(2), whose error most programs ignore.
+        draft.is_append = True
+        try:
+            self._commit()
+        finally:
+            handle.has_written = False
+            self._set_draft(None)
 
     def truncate(self, handle: Handle, size: int) -> None:
         """Shorten the file, or extend it with zeros."""
@@ -297,12 +313,11 @@ class SharedFile:
             self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
             if size:
                 handle.check()
-                draft = self.draft or self._new_draft()
-                self._reserve(draft, size)
+                draft = self.draft or self._new_draft(handle)
+                self._reserve(handle, draft, size)
                 draft.data[size:] = bytes(max(0, size - len(draft.data)))
-                draft.only_appends = False
             else:
-                draft, handle.lost = Draft(None, 0), None
+                draft, handle.lost = Draft(None, 0, handle.uid), None
             self._changed(handle, draft)
 
     def set_mtime(self, mtime_ns: int) -> bool:
@@ -316,48 +331,57 @@ class SharedFile:
             self.draft.mtime_ns = mtime_ns
             return True
 
-    def _new_draft(self) -> Draft:
+    def _new_draft(self, handle: Handle) -> Draft:
         present = self._current_or_last()
-        return Draft(self._content(present), present.entry.version)
+        return Draft(self._content(present), present.entry.version, handle.uid)
 
     def _changed(self, handle: Handle, draft: Draft) -> None:
         draft.written_ns, draft.mtime_ns, draft.refusal = time.time_ns(), None, None
         handle.has_written = True
         self._set_draft(draft)
 
-    def _reserve(self, draft: Draft, size: int) -> None:
-        """Reserve file system space and memory for uncommitted content of `size` bytes. Raise OSError if a limit is
-        reached."""
-        backend = self._backend
-        quota = backend.entries.quota()
-        if size > quota.file_bytes:
-            raise OSError(errno.EFBIG, f"file too large: {size} bytes, the limit is {quota.file_bytes}")
-        growth = max(0, size - (self._stored_bytes(size) if draft.base is None else len(draft.base)))
+    def _reserve(self, handle: Handle, draft: Draft, size: int) -> None:
+        """Reserve space and memory for uncommitted content of `size` bytes. Raise OSError if a limit is reached."""
+        backend, old = self._backend, draft.reservation
+        reservations = backend.reservations
         held_bytes = size + len(draft.base or b"")
-        with backend.lock:
-            more = growth - draft.reserved_bytes
-            if more > max(0, quota.free_bytes - backend.reserved_bytes):
-                raise OSError(
-                    errno.ENOSPC,
-                    "the size limit of the shared files is reached: remove files, or see `totemctl files limits`",
-                )
-            if not backend.budget.take(held_bytes - draft.held_bytes, writes=True):
-                raise OSError(errno.ENOMEM, "the open files in this mount together use too much memory; close some")
-            backend.reserved_bytes += more
-            draft.reserved_bytes, draft.held_bytes = growth, held_bytes
+        for left in range(RESERVE_TRIES, -1, -1):
+            released_bytes = reservations.released_bytes
+            growth_bytes, free = self._growth(draft, size)
+            new = Reservation(handle.uid, held_bytes, growth_bytes, tuple(free))
+            with backend.lock:
+                refusal = reservations.refusal(old, new, free, released_bytes)
+                if refusal is None:
+                    if not backend.budget.take(held_bytes - old.held_bytes, writes=True):
+                        raise OSError(
+                            errno.ENOMEM, "the open files in this mount together use too much memory; close some"
+                        )
+                    reservations.replace(old, new)
+                    draft.reservation = new
+                    return
+                if released_bytes == reservations.released_bytes or not left:
+                    raise refusal
 
-    def _stored_bytes(self, if_removed: int) -> int:
+    def _growth(self, draft: Draft, size: int) -> tuple[int, dict[str, int]]:
+        """Return what a commit of `size` bytes would add, and the free space under each limit that applies."""
+        entries, ident = self._backend.entries, self._entry.ident
         try:
-            return self._backend.entries.stat(self._entry.ident).size
+            capacity = entries.capacity(ident)
+            stored_bytes = entries.stat(ident).size if draft.base is None else len(draft.base)
+            free = free_bytes_in(capacity)
         except FileNotFoundError:
-            return if_removed
+            # A removed file is never stored.
+            capacity, stored_bytes, free = entries.capacity(ROOT), size, {}
+        if size > capacity.file_bytes:
+            raise OSError(errno.EFBIG, f"file too large: {size} bytes, the limit is {capacity.file_bytes}")
+        return max(0, size - stored_bytes), free
 
     def _set_draft(self, draft: Draft | None) -> None:
         old, self.draft = self.draft, draft
         if old is not None and old is not draft:
             with self._backend.lock:
-                self._backend.reserved_bytes -= old.reserved_bytes
-                self._backend.budget.take(-old.held_bytes, writes=True)
+                self._backend.reservations.release(old.reservation)
+                self._backend.budget.take(-old.reservation.held_bytes, writes=True)
 
     # Committing
 
@@ -409,9 +433,10 @@ class SharedFile:
         """Save the file's uncommitted content to the local disk for manual recovery, because the mount is stopping."""
         draft = self.draft
         if draft is not None and draft.data:
-            self._backend.rescue.save(
-                self._entry.path, bytes(draft.data), "the file was still open when the mount stopped"
-            )
+            self._rescue(draft, "the file was still open when the mount stopped")
+
+    def _rescue(self, draft: Draft, reason: str) -> None:
+        self._backend.rescue.save(self._entry.path, bytes(draft.data), reason, draft.reservation.uid)
 
     def _writers(self) -> list[Handle]:
         with self._backend.lock:
@@ -425,7 +450,7 @@ class SharedFile:
             # files.
             refusal = draft.refusal
             if refusal is None or (draft.data and refusal.errno not in (errno.EFBIG, errno.ENOSPC)):
-                self._backend.rescue.save(self._entry.path, bytes(draft.data), str(error.strerror))
+                self._rescue(draft, str(error.strerror))
             for writer in self._writers():
                 writer.lost, writer.has_written, writer.has_truncated = error, False, False
             self._set_draft(None)
@@ -485,7 +510,7 @@ class SharedFile:
         return True
 
     def _rebase(self, draft: Draft) -> None:
-        """Reapply uncommitted appends on top of the content that another node has written. Raise OSError if the changes
+        """Reapply an append on top of the content that another node has written. Raise OSError if the changes
         conflict."""
         base = draft.base
         assert base is not None
@@ -493,13 +518,9 @@ class SharedFile:
             entry, data = self._backend.entries.content(self._entry.ident)
         except FileNotFoundError:
             return
-        # A commit with an unknown outcome may have succeeded: its bytes must not be appended twice.
-        if draft.unconfirmed_commits:
-            known = [mark.size for mark in (fingerprint_of(base), *draft.unconfirmed_commits) if mark.begins(data)]
-            base = data[: max(known)] if known else base
-        if draft.only_appends and draft.data.startswith(base):
+        if draft.is_append:
             draft.data[: len(base)] = data
-        elif data != base:
+        elif data != base and fingerprint_of(data) not in draft.unconfirmed_commits:
             raise OSError(errno.ESTALE, "write conflict: another node has changed the file")
         draft.base, draft.version = data, entry.version
         draft.unconfirmed_commits.clear()

@@ -14,7 +14,7 @@ from itertools import count
 from typing import Final
 
 from totemd.client import files
-from totemd.files.core.entry import MODE_MAX, ROOT, is_safe_link, split
+from totemd.files.core.entry import MODE_MAX, PRIVATE, ROOT, is_safe_link, split
 from totemd.files.core.errors import ERRNOS
 from totemd.files.core.operations import NUMBER_MAX
 from totemd.files.core.rights import READ, SEARCH, WRITE
@@ -27,6 +27,7 @@ from totemd.files.mount.owners import TYPES, Attributes, attributes, group_name,
 from totemd.files.mount.readers import SecretReaders
 from totemd.files.mount.rescue import Rescue
 from totemd.files.mount.snapshots import Snapshot
+from totemd.files.reserved import is_closed_to_the_mount
 from totemd.record import record
 
 LOOKUP_S: Final = 5.0
@@ -195,11 +196,21 @@ class Operations:
         for entry in found:
             yield entry.path.rpartition("/")[2], TYPES[entry.kind], entry.ident
 
-    def statfs(self) -> Space:
-        """Return the total and free space, for df(1)."""
+    def statfs(self, inode: Inode) -> Space:
+        """Return the total and free space for df(1), under the limit or quota that leaves the least room."""
         status = self._calls.ask(files.status())
         total_bytes, entries = status["limits"]["total_bytes"], status["limits"]["entries"]
-        return Space(total_bytes, max(0, total_bytes - status["bytes"]), entries, max(0, entries - status["entries"]))
+        for_bytes = [(total_bytes - status["bytes"], total_bytes)]
+        for_entries = [(entries - status["entries"], entries)]
+        with suppress(FileNotFoundError):
+            for quota in self._entries.quotas(inode.ident) if inode.ident != ROOT else ():
+                if quota.quota_bytes:
+                    for_bytes.append((quota.quota_bytes - quota.bytes, quota.quota_bytes))
+                if quota.quota_entries:
+                    for_entries.append((quota.quota_entries - quota.entries, quota.quota_entries))
+        free_bytes, total_bytes = min(for_bytes)
+        free_entries, entries = min(for_entries)
+        return Space(total_bytes, max(0, free_bytes), entries, max(0, free_entries))
 
     # Open files
 
@@ -211,6 +222,8 @@ class Operations:
             self._calls.confirm_writable()
         exists = self._update(inode)
         self._process().check(inode.entry, _required_permissions(flags))
+        if changes:
+            self._check_admitted(inode)
         if inode.entry.secret:
             with suppress(FileNotFoundError):
                 self._readers.add(process_of(self._requester()[2]), self._entries.fetch(inode.ident).path)
@@ -229,13 +242,24 @@ class Operations:
             self._retrying.pop(self._requester()[2], None)
         return number
 
+    def _check_admitted(self, inode: Inode) -> None:
+        """Raise OSError if the store would refuse any content for this file, which would show only at close(2)."""
+        if is_closed_to_the_mount(inode.entry.path):
+            # A directory above it may have been renamed.
+            with suppress(FileNotFoundError):
+                if is_closed_to_the_mount(path := self._entries.fetch(inode.ident).path):
+                    raise OSError(errno.EACCES, f"only totemctl may change {path}")
+        if inode.entry.path.startswith(f"/{PRIVATE}/") and not self._calls.ask(files.status())["sealed"]:
+            raise OSError(errno.EOPNOTSUPP, f"/{PRIVATE} exists only in encrypted rings")
+
     def _attach(self, inode: Inode, flags: int, *, changes: bool) -> tuple[int, Handle]:
-        process = process_of(self._requester()[2]) if changes else -1
+        uid, _, thread = self._requester()
+        process = process_of(thread) if changes else -1
         with self._lock:
             file = self._files.get(inode.ident)
             if file is None:
                 file = self._files[inode.ident] = SharedFile(self.backend, inode.entry)
-            number, handle = next(self._numbers), Handle(file, inode, flags, process)
+            number, handle = next(self._numbers), Handle(file, inode, flags, process, uid)
             self._handles[number] = handle
             file.handles.add(handle)
         return number, handle

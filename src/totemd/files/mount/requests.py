@@ -7,6 +7,7 @@ import stat
 import time
 from collections.abc import Callable
 from itertools import count
+from math import gcd
 from typing import Final
 
 from totemd.files.mount import wire
@@ -188,10 +189,12 @@ class Requests:
         return inode.entry.to.encode()
 
     def _statfs(self, inode: Inode, request: bytes) -> bytes:
-        space = self._operations.statfs()
-        blocks, free = space.bytes_ // PAGE_BYTES, space.free_bytes // PAGE_BYTES
+        space = self._operations.statfs(inode)
+        # A quota can be smaller than a page.
+        unit = gcd(space.bytes_, PAGE_BYTES)
+        blocks, free = space.bytes_ // unit, space.free_bytes // unit
         entries = space.entries, space.free_entries
-        return wire.STATFS_OUT.pack(blocks, free, free, *entries, PAGE_BYTES, NAME_BYTES, PAGE_BYTES)
+        return wire.STATFS_OUT.pack(blocks, free, free, *entries, unit, NAME_BYTES, unit)
 
     # Open files
 

@@ -5,7 +5,9 @@ close(2), so the content would otherwise be lost.
 """
 
 import os
+import re
 import time
+from collections import Counter
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
@@ -17,13 +19,14 @@ from totemd.client.requests import Request
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
 from totemd.files.mount.calls import StoreCalls
+from totemd.files.mount.owners import ROOT
 from totemd.files.rescued import note_path
 from totemd.host.paths import path_is_file
 
 BYTES_MAX: Final = 128 * 1024 * 1024
-"""Maximum total size of the files that are saved locally after failed commits. Beyond it, the oldest are deleted."""
+"""Maximum total size of root's rescued files, and also of those of all other users together."""
 FILES_MAX: Final = 1000
-"""Maximum number of files that are saved locally after failed commits. Beyond it, the oldest are deleted."""
+"""Maximum number of root's rescued files, and also of those of all other users together."""
 
 REPORT_S: Final = 10.0
 """Minimum seconds between reports of failed file commits to the cluster's event history; also the retry interval."""
@@ -32,6 +35,8 @@ REPORT_TRIES: Final = 8640
 
 _SHOWN_MAX: Final = 250
 """Maximum length, in characters, of the path and of the error text in the report of a failed file commit."""
+
+_UID_IN_NAME: Final = re.compile(r"[^-]+-[0-9]+-[0-9]+\.uid([0-9]{1,10})-")
 
 _numbers: Final = count(1)
 
@@ -66,8 +71,8 @@ class Rescue:
         if self._directory is None:
             self._directory = Path(self._calls.ask(Request("files_rescue_directory", {}, as_map))["directory"])
 
-    def save(self, path: str, data: bytes, reason: str) -> None:
-        """Save `data`, which could not be committed to `path`, in a local file.
+    def save(self, path: str, data: bytes, reason: str, uid: int = ROOT) -> None:
+        """Save `data`, which the user `uid` wrote and which could not be committed to `path`, in a local file.
 
         The local file's name is reported in the log, in the cluster's event history and in an alert.
         """
@@ -75,7 +80,7 @@ class Rescue:
         is_private = path.startswith(f"/{PRIVATE}/")
         with self._lock:
             try:
-                target = self._write(PRIVATE if is_private else path.rpartition("/")[2], data)
+                target = self._write(PRIVATE if is_private else path.rpartition("/")[2], data, uid)
                 outcome = f"the unwritten data is saved in {printable(str(target))}"
             except OSError as error:
                 outcome = f"the file's new content is lost: cannot save a copy in {self._directory}: {error.strerror}"
@@ -97,18 +102,18 @@ class Rescue:
         except OSError as error:
             self._log("warning", f"`totemctl files erase` will not find {printable(str(target))}: {error.strerror}")
 
-    def _write(self, name: str, data: bytes) -> Path:
+    def _write(self, name: str, data: bytes, uid: int) -> Path:
         directory = self._directory
         assert directory is not None
         directory.mkdir(mode=0o700, exist_ok=True)
-        for removed in _prune(directory, len(data)):
+        for removed in _prune(directory, len(data), uid):
             self._log(
                 "warning",
                 f"removed {printable(str(removed))}, an old saved copy of a failed write, "
                 "because the rescue directory has reached its size or file count limit",
             )
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        target = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}-{name[-50:]}"
+        target = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}.uid{uid}-{name[-50:]}"
         with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(data)
             file.flush()
@@ -156,16 +161,32 @@ class Rescue:
                 self._unreported += number
 
 
-def _prune(directory: Path, new_bytes: int) -> list[Path]:
-    """Delete the oldest files in `directory` as needed to make room for `new_bytes`. Return the deleted paths.
+def _prune(directory: Path, new_bytes: int, uid: int) -> list[Path]:
+    """Delete old rescued files as needed to make room for a new one of the user `uid`. Return the deleted paths.
 
-    The directory holds local copies of files that could not be written to the cluster.
+    Root has limits of its own. Among the other users, the one who holds the most loses the oldest file.
     """
-    total_bytes, removed = new_bytes, []
-    for number, target in enumerate(sorted(directory.iterdir(), reverse=True), 2):
-        if path_is_file(target):
-            total_bytes += target.stat().st_size
-            if number > FILES_MAX or total_bytes > BYTES_MAX:
-                target.unlink()
-                removed.append(target)
+    copies: dict[int, list[tuple[Path, int]]] = {}
+    """The paths and sizes by user, newest first."""
+    numbers = Counter({uid: 1})
+    sizes = Counter({uid: new_bytes})
+    for target in sorted(directory.iterdir(), reverse=True):
+        named = _UID_IN_NAME.match(target.name)
+        user = int(named[1]) if named else ROOT
+        if (user == ROOT) == (uid == ROOT) and path_is_file(target):
+            size = target.stat().st_size
+            copies.setdefault(user, []).append((target, size))
+            numbers[user] += 1
+            sizes[user] += size
+    removed = []
+    while copies and (numbers.total() > FILES_MAX or sizes.total() > BYTES_MAX):
+        held = numbers if numbers.total() > FILES_MAX else sizes
+        user = max(copies, key=lambda one: (held[one], one == uid))
+        target, size = copies[user].pop()
+        if not copies[user]:
+            del copies[user]
+        numbers[user] -= 1
+        sizes[user] -= size
+        target.unlink()
+        removed.append(target)
     return removed

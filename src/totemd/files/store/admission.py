@@ -4,13 +4,15 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
-from totemd.files.core.entry import split
+from totemd.files.core import quotas
+from totemd.files.core.entry import FILE, ROOT, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.rights import ROOT_CALLER, Caller, targets_of
 from totemd.files.core.state import State
-from totemd.files.core.steps import CheckVersion, Remove, Step
+from totemd.files.core.steps import CheckVersion, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.totals import is_root_only
 from totemd.files.core.tree import Tree
-from totemd.files.reserved import Writers, reserved_for
+from totemd.files.reserved import QUOTAS, Writers, reserved_for
 from totemd.files.store.audit import Edit
 from totemd.ids import NodeId
 from totemd.record import record
@@ -24,6 +26,7 @@ TOKEN_CALLERS: Final = {
 """The user as whom each role of API tokens accesses files."""
 
 _LOCAL: Final = reserved_for(Writers.LOCAL)
+_QUOTAS: Final = split(QUOTAS)
 _LOGIN: Final = re.compile(r"[\w.@$\\-]{1,64}")
 
 
@@ -73,6 +76,45 @@ class Hello:
         login = hello.get("login")
         is_name = type(login) is str and _LOGIN.fullmatch(login)
         return Hello(str(hello.get("client")), str(hello.get("role", "")), str(login) if is_name else "")
+
+
+def check_quotas_step(tree: Tree, step: Step, caller: Caller, *, is_mount: bool) -> None:
+    """Raise FileError if a step would turn quotas off as a side effect. Only root's explicit removal may do that."""
+    if not any(_is_quotas(tree, target) for target in targets_of(step)):
+        return
+    # The replicas ignore a file that others can write, and its invalid lines. A program on the mount would learn of a
+    # refusal only at close(2), or after it has removed the file in order to replace it.
+    may_write = caller.is_root and not is_mount
+    match step:
+        case SetRights(target, mode, owner):
+            found = tree.lookup(target)
+            is_allowed = (found is not None and found.kind != FILE) or _is_roots(owner or "root", mode or 0)
+        case Put(_, data, _, rights):
+            is_allowed = may_write and _is_roots(rights.owner, rights.mode) and not step.lock and quotas.is_intact(data)
+        case Remove():
+            is_allowed = may_write
+        case Rename(target):
+            # An import assembles the file elsewhere.
+            found = None if _is_quotas(tree, target) else tree.lookup(target)
+            is_allowed = may_write and found is not None and is_root_only(found) and quotas.is_intact(found.data)
+        case _:
+            is_allowed = True
+    if not is_allowed:
+        raise FileError(
+            "access",
+            f"{QUOTAS} holds the quotas, so it must stay valid and writable only by root: use `totemctl files quota`",
+        )
+
+
+def _is_quotas(tree: Tree, target: str | int) -> bool:
+    if isinstance(target, str):
+        return split(target) == _QUOTAS
+    found = tree.get(target)
+    return found is not None and (found.parent, found.name) == (ROOT, _QUOTAS[0])
+
+
+def _is_roots(owner: str, mode: int) -> bool:
+    return owner == "root" and not mode & 0o022
 
 
 def check_token_step(tree: Tree, step: Step) -> None:

@@ -36,7 +36,7 @@ from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STAT
 from totemd.files.rescued import RESCUED
 from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE
 from totemd.files.store import verification
-from totemd.files.store.admission import Hello, Hooks, check_token_step
+from totemd.files.store.admission import Hello, Hooks, check_quotas_step, check_token_step
 from totemd.files.store.arguments import (
     CALLER,
     NUMBER,
@@ -455,6 +455,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
         for step in steps:
             if self._token is not None:
                 check_token_step(self._store.state.tree, step)
+            check_quotas_step(self._store.state.tree, step, caller, is_mount=self._role == MOUNT_ROLE)
             if isinstance(step, Put) and step.lock and not self._may_use(step.lock):
                 raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
         first = steps[0]

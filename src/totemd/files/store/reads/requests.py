@@ -1,6 +1,7 @@
 """Handles the requests that read files and list locks. They see only the committed state."""
 
 from collections.abc import Iterator
+from dataclasses import asdict
 from itertools import pairwise
 from typing import Final
 
@@ -12,6 +13,8 @@ from totemd.files.core.quotas import Quotas
 from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
 from totemd.files.core.secrecy import Secrecy, is_secret
+from totemd.files.core.space import used_below
+from totemd.files.reserved import MOUNT_ROLE
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
 from totemd.files.store.reads.usage import usage_below
@@ -26,6 +29,7 @@ from totemd.files.store.requests import (
     Request,
     optional,
 )
+from totemd.files.usage import DirectoryUsage
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, shown
 
 
@@ -62,11 +66,28 @@ class ReadRequests(Handler):
         # to write then needs no separate request for them.
         entry, replica = self._requested_entry(given), self._store.replica
         found = self._entry_map(entry, self._path(entry))
+        if self._caller.is_root and self._hello.role == MOUNT_ROLE and (quotas := self._quotas_over(entry)):
+            found["quotas"] = quotas
         if replica is not None and not replica.reason:
             tree = self._store.state.tree
             free_bytes = max(0, tree.limits.total_bytes - tree.bytes)
             return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": free_bytes}
         return found
+
+    def _quotas_over(self, entry: Entry) -> tuple[Answer, ...]:
+        """Return the quotas of an entry and of the directories above it, with their usage."""
+        state = self._store.state
+        quotas = state.quotas.of(state.tree)
+        if not quotas:
+            return ()
+        names = self._store.view.tree.names_of(entry)
+        found: list[Answer] = []
+        for length in range(1, len(names) + 1):
+            directory = names[:length]
+            if (quota := quotas.get(directory)) is not None:
+                used = used_below(state.tree, directory)
+                found.append(asdict(DirectoryUsage(f"/{'/'.join(directory)}", *used, *quota)))
+        return tuple(found)
 
     async def usage(self, given: Arguments, ident: int) -> Answer:
         """Return the bytes and entries below a directory, by subdirectory and by owner."""
