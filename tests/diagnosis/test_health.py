@@ -113,6 +113,7 @@ def test_each_fault_fails_only_its_check(healthy):
         ("files_replicas", store(copies=(ReplicaStatus(2, True, True),))),
         ("files_space", store(entries=1)),
         ("files_secrets", store(exposes_secrets=True)),
+        ("files_space", store(quotas_damaged=True)),
     ]:
         results = evaluate(state)
         assert ([each.check for each in concerns(results)], verdict(results)) == ([check], Verdict.WARNING)

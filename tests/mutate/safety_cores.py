@@ -105,6 +105,11 @@ CORES = {
         "files sim protocol/test_frozen_announcements.py",
         "files/store",
     ),
+    "mount-space": Core(
+        "files/mount/reservations.py",
+        "files/core/test_files_space.py",
+        "files/mount/test_mount_files.py",
+    ),
     # ha/core has the lifecycle, the placement, and the model with its conditions, entries and observations.
     "ha": Core(
         "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py ha/runner/boundary.py"

@@ -135,6 +135,7 @@ def test_quotas_that_were_damaged_before_are_reported_and_restored(ctl, files, t
     with monkeypatch.context() as older:
         older.setattr(interface, "check_quotas_step", lambda *given, is_mount: None)
         files.put(QUOTAS, b"1024 0 /apps\nnonsense\n", mode=0o664)
+    assert file_checks.space(decode(StoreStatus, files.status())).code == "files_space.quotas"
     assert main(["files", "quota"]) == 0
     assert "do not apply" in capsys.readouterr().err
     monkeypatch.delenv("TOTEMD_SOCKET")
@@ -142,6 +143,7 @@ def test_quotas_that_were_damaged_before_are_reported_and_restored(ctl, files, t
     ctl(f"import {tmp_path}/all.tar --replace")
     restored = files.get(QUOTAS)
     assert (restored.data, restored.mode) == (b"1024 0 /apps\n", 0o644)
+    assert not files.status()["quotas_damaged"]
 
 
 def test_a_tree_can_be_replaced_while_records_take_the_files_beyond_their_limits(ctl, files, tmp_path, monkeypatch):

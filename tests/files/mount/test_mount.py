@@ -7,6 +7,7 @@ import errno
 import fcntl
 import mmap
 import os
+import re
 import shutil
 import signal
 import socket
@@ -15,6 +16,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,6 +25,7 @@ from hypothesis.stateful import run_state_machine_as_test
 from mount_model import TwoMounts
 
 from lonely_files import LonelyFiles
+from markers import ROOT
 from totemd.cli.ctl import main
 from totemd.client import blocking, open_files
 from totemd.client._files import Files, connector
@@ -53,11 +56,13 @@ class Node:
         self.socket = self.run / "files.sock"
         self.place = directory / daemon.name / "mount"
 
-    def start(self, *words):
+    def start(self, *words, before=(), log=None):
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as heard:
             heard.bind(str(self.run / "notify"))
             process = subprocess.Popen(
-                [*PROGRAM, *map(str, words)], env={**os.environ, "NOTIFY_SOCKET": str(self.run / "notify")}
+                [*before, *PROGRAM, *map(str, words)],
+                env={**os.environ, "NOTIFY_SOCKET": str(self.run / "notify")},
+                stderr=log,
             )
             heard.settimeout(60)
             while b"READY=1" not in heard.recv(4096):
@@ -364,6 +369,118 @@ def test_operations_without_cluster_wide_semantics_are_rejected(here):
     assert refusal(lambda: os.symlink("/etc/passwd", here / "g")) == errno.EPERM
     assert refusal(lambda: os.mkdir(os.fsencode(here) + b"/\xff")) == errno.EILSEQ
     assert refusal(lambda: os.chown(file, 4_000_000_000, -1)) == errno.EINVAL
+
+
+NOBODY = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
+
+
+def on_both(text, *places):
+    """Run a shell command in the directories at the same time. Return all the lines that it prints."""
+    with ThreadPoolExecutor(len(places)) as pool:
+        return [line for done in pool.map(partial(shell, text), places) for line in done.stdout.splitlines()]
+
+
+@pytest.fixture
+def quota(nodes, here):
+    """Limit the directory `here` to 1000 bytes and 5 entries."""
+    command = ["files", "quota", "/work", "--socket", str(nodes[0].socket)]
+    assert main([*command, "--total", "1000", "--entries", "5"]) == 0
+    yield
+    assert main([*command, "--clear"]) == 0
+
+
+def test_each_append_from_two_nodes_is_stored_or_fails(here, there, quota):
+    text = "for i in $(seq 20); do if printf '%99s\\n' $$-$i >> f; then echo $$-$i; fi; done"
+    stored = on_both(text, here, there)
+    assert (len(stored), sorted((here / "f").read_text().split())) == (10, sorted(stored))
+
+
+def test_ordinary_tools_see_a_quota(here, there, quota, tmp_path):
+    (here / "f").write_text("old\n")
+    (tmp_path / "big").write_bytes(bytes(2000))
+    df = shell("df -B1 --output=size,used,avail,itotal,iused .", there)
+    assert df.stdout.split()[5:] == ["1000", "4", "996", "5", "1"]
+    for text in (
+        "printf %2000s x > f",
+        f"dd if={tmp_path}/big of=f bs=2000 conv=notrunc oflag=append",
+        "truncate -s 2000 f",
+        f"rsync {tmp_path}/big f",
+        "vim -es -n -u NONE -i NONE -c 'normal 2000ax' -c wq f",
+        "chmod 664 ../totemd-quotas",
+        ": > ../totemd-quotas",
+        "sed -i d ../totemd-quotas",
+        "rm ../totemd-quotas",
+        "touch 1 2 3 4 5",
+    ):
+        status = shell(text, there).returncode
+        if status == 127:
+            refuse(f"needs {text.split()[0]}")
+        assert (text, status != 0, (here / "f").read_text()) == (text, True, "old\n")
+
+
+LOCKS = {
+    "flock": "flock . sh -c '{}'",
+    "closed in the command": "flock --close . sh -c '{}'",
+    "taken by a process that has exited": "(flock 9; {}) 9< .",
+    "on another directory": "flock .. sh -c '{}'",
+    "of another user": f"flock . {NOBODY} sh -c '{{}}'",
+    "in a container": "unshare --pid --fork --mount-proc sh -c '(flock 9; {}) 9< .'",
+}
+
+
+@pytest.mark.parametrize("lock", LOCKS)
+def test_no_update_under_a_directory_lock_is_lost(lock, here, there):
+    (here / "n").write_text("0")
+    (here / "n").chmod(0o666)
+    update = LOCKS[lock].format("n=$(cat n); echo $((n + 1)) > n")
+    said = on_both(f"for i in 1 2 3; do {update} 2>&1 && echo done; done", here, there)
+    assert ([line.endswith("No locks available") for line in said], (here / "n").read_text()) == ([True] * 6, "0")
+
+
+def test_each_kind_of_change_fails_under_a_directory_lock(here):
+    (here / "f").write_text("old")
+    for text in "touch g", "mkdir g", "ln -s f g", "mv f g", "rm f", "truncate -s1 f", "chmod 600 f", "touch -c f":
+        assert (text, "No locks available" in shell(f"flock . {text}", here).stderr) == (text, True)
+    for opened in ">", ">>", "1<>":
+        assert "No locks available" in shell(f"flock . /bin/echo new {opened} f", here).stderr
+    assert (os.listdir(here), (here / "f").read_text()) == (["f"], "old")
+
+
+def test_a_directory_lock_harms_no_other_process_and_no_cleanup(here, tmp_path):
+    (here / "d").mkdir()
+    (here / "d" / "old").touch()
+    holder = [*NOBODY.split(), "sh", "-c", "exec 9< .; flock 9; echo locked; read line"]
+    directory = os.open(here, os.O_RDONLY)
+    with subprocess.Popen(holder, cwd=here, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as running:
+        assert running.stdout.readline() == b"locked\n"
+        (here / "f").write_text("a")
+    done = shell(f"flock -s . sh -c 'printf b >> f'; flock {tmp_path} sh -c 'printf c >> f'", here)
+    assert (done.stderr, (here / "f").read_text()) == ("", "abc")
+    # As systemd-tmpfiles does.
+    fcntl.flock(directory, fcntl.LOCK_EX)
+    try:
+        shutil.rmtree(here / "d")
+        os.utime(directory)
+        assert refusal((here / "d").mkdir) == errno.ENOLCK
+    finally:
+        os.close(directory)
+    (here / "d").mkdir()
+
+
+def test_the_units_capabilities_suffice_to_find_a_lock_and_the_log_names_it(nodes, here, tmp_path):
+    unit = (ROOT / "packaging/systemd/totemd-files-mount.service").read_text()
+    names = re.search("^CapabilityBoundingSet=(.*)", unit, re.MULTILINE)[1].lower().replace("cap_", "+").split()
+    place, node = tmp_path / "mount", nodes[2]
+    with (tmp_path / "log").open("w") as log:
+        before = "setpriv", f"--bounding-set=-all,{','.join(names)}"
+        mounted = node.start("mount", place, "--socket", node.socket, before=before, log=log)
+    try:
+        here.chmod(0o777)
+        for user in "", NOBODY:
+            assert "No locks available" in shell(f"{user} flock . touch f", place / "work").stderr
+    finally:
+        end(mounted)
+    assert re.search("under flock on /work.*totemctl lock", (tmp_path / "log").read_text())
 
 
 def test_user_permissions_are_enforced(here):

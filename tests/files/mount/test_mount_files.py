@@ -74,7 +74,7 @@ class Program:
         self.said = []
         self.calls = LossyCalls(str(lonely.socket))
         self.mount = Operations(
-            self.calls, lambda: (self.uid, self.gid, self.pid), lambda *words: self.said.append(words)
+            self.calls, lambda: (self.uid, self.gid, self.pid), lambda *words: self.said.append(words), lambda _: None
         )
         self.mount.backend.budget = budget or Budget()
         self.top = self.mount.inodes.get(TOP)
@@ -639,6 +639,14 @@ def test_a_users_open_files_leave_room_for_others(is_removed, program, files, sm
     program.uid = program.gid = 0
     program.write(bytes(70))
     assert files.stat("/f").size == 70
+
+
+def test_a_failed_write_does_not_spoil_what_another_process_has_written(program, files, small):
+    files.put("/f", b"old")
+    with program.open(os.O_WRONLY | os.O_TRUNC) as number:
+        program.pwrite(number, b"new", 0)
+        assert refused(lambda: program.write(bytes(100), os.O_WRONLY | os.O_APPEND)) == errno.ENOSPC
+    assert files.get("/f").data == b"new"
 
 
 def test_a_commit_that_ends_during_the_check_for_space_is_counted(program, files, tight, monkeypatch):

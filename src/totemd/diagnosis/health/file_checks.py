@@ -184,7 +184,7 @@ def space(store: StoreStatus) -> Finding:
     limits = store.limits
     usage = f"{store.entries} entries of {limits.entries}, {store.bytes} bytes of {limits.total_bytes}"
     if not is_nearly_full(store):
-        return passed(usage)
+        return found("files_space.quotas") if store.quotas_damaged else passed(usage)
     if store.usage is None or not store.usage.owners:
         return found("files_space", usage=usage)
     unit = "entries"

@@ -75,6 +75,8 @@ class StoreStatus:
     """Whether there are secret files although the ring is unencrypted."""
     usage: FileUsage | None = None
     """Who uses the space. Health checks ask only if the files are nearly full."""
+    quotas_damaged: bool = False
+    """Whether the quotas' file is ignored, in whole or in part."""
 
     @property
     def offline(self) -> tuple[NodeId, ...]:

@@ -240,6 +240,11 @@ RULES: Final = {
         "delete unneeded files, or raise the limit with `totemctl files limits`. To see who uses the space: {command}",
         "totemctl files du",
     ),
+    "files_space.quotas": Rule(
+        "quotas are not enforced, because /totemd-quotas has invalid lines, or a user other than root can write it",
+        "run `{command}`, and set the quotas that are missing",
+        "totemctl files quota",
+    ),
     "files_wear": Rule(
         "{path} (owner {owner})" + _REWRITTEN,
         _WRITE_LESS + "; `{command}` shows the writes",

@@ -62,6 +62,7 @@ class Quotas:
     def __init__(self) -> None:
         self._data = b""
         self._quotas: dict[Names, Amount] = {}
+        self._is_intact = False
 
     def of(self, tree: TreeQueries) -> Mapping[Names, Amount]:
         """Return the quotas by directory. A file that another user than root can write has none."""
@@ -71,5 +72,11 @@ class Quotas:
             data = entry.data
         if data != self._data:
             self._quotas = parse(data)
+            self._is_intact = is_intact(data)
         self._data = data
         return self._quotas
+
+    def is_damaged(self, tree: TreeQueries) -> bool:
+        """Return whether the file exists, but is ignored in whole or in part."""
+        self.of(tree)
+        return not self._is_intact and tree.get(tree.child(ROOT, QUOTAS[1:])) is not None

@@ -9,6 +9,7 @@ import grp
 import os
 import pwd
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -86,6 +87,13 @@ def process_of(thread: int) -> int:
         # Only a main thread has a pidfd. Reading the status takes ten times as long.
         return int(_status(thread, "Tgid") or thread)
     return thread
+
+
+def ancestors_of(thread: int) -> Iterator[int]:
+    """Yield the ids of a thread's parent process, of that one's parent, and so on, as far as /proc shows them."""
+    process = thread
+    while process := int(_status(process, "PPid") or 0):
+        yield process
 
 
 def _status(thread: int, name: str) -> str | None:

@@ -22,6 +22,7 @@ from typing import Final
 from totemd.files.core.entry import ROOT
 from totemd.files.core.errors import ERRNOS
 from totemd.files.mount.calls import CHANGE_S, StoreCalls
+from totemd.files.mount.directory_locks import DirectoryLocks
 from totemd.files.mount.entries import Entries, Stat
 from totemd.files.mount.inodes import Inode
 from totemd.files.mount.rescue import Rescue
@@ -48,10 +49,11 @@ FMODE_EXEC: Final = 0x20
 class Backend:
     """The objects that all open files on the mount share, such as the totemd-files client and the memory limit."""
 
-    def __init__(self, calls: StoreCalls, rescue: Rescue) -> None:
+    def __init__(self, calls: StoreCalls, rescue: Rescue, directory_locks: DirectoryLocks) -> None:
         self.calls = calls
         self.entries = Entries(calls)
         self.rescue = rescue
+        self.directory_locks = directory_locks
         self.budget = Budget()
         self.lock = Lock()
         """The mutex for the mount's inodes, the cached contents of open files, and the count of reserved space.
@@ -285,12 +287,14 @@ class SharedFile:
             draft = self.draft
             is_append = draft is None and offset is None and not handle.replaces
             try:
-                self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+                self._check_writable(handle)
                 draft = draft or (Draft(None, 0, handle.uid) if handle.replaces else self._new_draft(handle))
                 begin = len(draft.data) if offset is None else offset
                 self._reserve(handle, draft, max(len(draft.data), begin + len(data)))
             except OSError as error:
-                if draft is not None and not draft.base and (draft.base is None or offset is not None):
+                # Another handle's content is not made incomplete by this failure.
+                is_own = handle.has_written or handle.has_truncated
+                if is_own and draft is not None and not draft.base and (draft.base is None or offset is not None):
                     draft.refusal = error
                 raise
             draft.data[begin : begin + len(data)] = bytes(max(0, begin - len(draft.data))) + data
@@ -310,7 +314,7 @@ class SharedFile:
     def truncate(self, handle: Handle, size: int) -> None:
         """Shorten the file, or extend it with zeros."""
         with self._write_lock:
-            self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+            self._check_writable(handle)
             if size:
                 handle.check()
                 draft = self.draft or self._new_draft(handle)
@@ -330,6 +334,12 @@ class SharedFile:
             self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
             self.draft.mtime_ns = mtime_ns
             return True
+
+    def _check_writable(self, handle: Handle) -> None:
+        if not handle.has_written:
+            # The lock may have been taken after open(2).
+            self._backend.directory_locks.check()
+        self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
 
     def _new_draft(self, handle: Handle) -> Draft:
         present = self._current_or_last()

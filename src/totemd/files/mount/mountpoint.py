@@ -19,7 +19,7 @@ from typing import Final
 
 from totemd.errors import MachineError, OperatorError, printable
 from totemd.files import MOUNTPOINT
-from totemd.host.mounts import each_mount
+from totemd.host.mounts import Mount, each_mount
 from totemd.host.portability import set_immutable, system_call
 
 FILES: Final = "totemd-files"
@@ -51,12 +51,18 @@ def mounted_source(directory: Path) -> str | None:
 
     A hung mount does not block this call.
     """
+    mount = topmost_mount(directory)
+    return None if mount is None else mount.source
+
+
+def topmost_mount(directory: Path) -> Mount | None:
+    """Return the mount that is visible at `directory`, if any. A hung mount does not block this call."""
     wanted = str(_resolved(directory))
-    source = None
+    topmost = None
     for mount in each_mount():
         if mount.path == wanted:
-            source = mount.source
-    return source
+            topmost = mount
+    return topmost
 
 
 def is_mounted() -> bool:

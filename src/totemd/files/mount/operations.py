@@ -8,7 +8,7 @@ therefore check permissions again.
 import errno
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from typing import Final
@@ -20,9 +20,11 @@ from totemd.files.core.operations import NUMBER_MAX
 from totemd.files.core.rights import READ, SEARCH, WRITE
 from totemd.files.mount.callers import Process, process_of
 from totemd.files.mount.calls import CHANGE_S, StoreCalls
+from totemd.files.mount.directory_locks import DirectoryLocks
 from totemd.files.mount.entries import Stat
 from totemd.files.mount.files import FMODE_EXEC, Backend, Handle, SharedFile
 from totemd.files.mount.inodes import Inode, Inodes
+from totemd.files.mount.lock_finder import HeldLock
 from totemd.files.mount.owners import TYPES, Attributes, attributes, group_name, user_name
 from totemd.files.mount.readers import SecretReaders
 from totemd.files.mount.rescue import Rescue
@@ -59,11 +61,16 @@ class Operations:
     """
 
     def __init__(
-        self, calls: StoreCalls, who: Callable[[], tuple[int, int, int]], log: Callable[[str, str], None]
+        self,
+        calls: StoreCalls,
+        who: Callable[[], tuple[int, int, int]],
+        log: Callable[[str, str], None],
+        find_lock: Callable[[Sequence[int]], HeldLock | None],
     ) -> None:
         self._calls = calls
         self._requester = who
-        self.backend = Backend(calls, Rescue(calls, log))
+        self._directory_locks = DirectoryLocks(find_lock, who, log)
+        self.backend = Backend(calls, Rescue(calls, log), self._directory_locks)
         self.inodes = Inodes()
         self._entries = self.backend.entries
         self._lock = self.backend.lock
@@ -182,10 +189,15 @@ class Operations:
             entry = entry.with_content(entry.version, inode.size, mtime_ns, entry.ctime_ns)
         return attributes(entry, links=int(exists))
 
-    def opendir(self, inode: Inode) -> None:
-        """Check that the caller may read a directory."""
+    def opendir(self, inode: Inode) -> int:
+        """Open a directory, and return its FUSE file handle."""
         self._update(inode)
         self._process().check(inode.entry, READ)
+        return self._directory_locks.opened(inode)
+
+    def releasedir(self, file: int) -> None:
+        """Free a directory's handle after its last descriptor has been closed."""
+        self._directory_locks.closed(file)
 
     def readdir(self, inode: Inode) -> Iterator[tuple[str, int, int]]:
         """List a directory: yield each entry's name, file type bits (as in st_mode) and entry id."""
@@ -218,6 +230,7 @@ class Operations:
         """Open a file, and return its FUSE file handle."""
         changes = flags & os.O_ACCMODE != os.O_RDONLY or bool(flags & os.O_TRUNC)
         if changes:
+            self._directory_locks.check()
             self.backend.rescue.prepare()
             self._calls.confirm_writable()
         exists = self._update(inode)
@@ -437,6 +450,7 @@ class Operations:
         return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_check_utf8(name)}"
 
     def _make(self, directory: Inode, name: str, kind: str, mode: int, step: Mapping[str, object]) -> Inode:
+        self._directory_locks.check()
         uid, gid, _ = self._requester()
         owner, group = user_name(uid), group_name(gid)
         rights = {"mode": _mode(mode), "owner": owner, "group": group}
@@ -475,6 +489,7 @@ class Operations:
 
         `is_directory` is true for rmdir(2) and false for unlink(2). Raise OSError if the entry is of the wrong type.
         """
+        self._directory_locks.check(is_cleanup=True)
         entry, deadline = self._entries.stat(directory.ident, name), time.monotonic() + CHANGE_S
         while True:
             if (entry.kind == "directory") != is_directory:
@@ -498,6 +513,7 @@ class Operations:
         # Without that commit, other nodes could find an empty file under the new name.
         if flags & ~RENAME_NOREPLACE:
             raise OSError(errno.EINVAL, "RENAME_EXCHANGE and RENAME_WHITEOUT are not supported")
+        self._directory_locks.check()
         self._commit_below(directory, name)
         paths = self._path(directory, name), self._path(new_directory, new_name)
         while True:
@@ -530,6 +546,7 @@ class Operations:
 
     def set_rights(self, inode: Inode, mode: int | None, uid: int | None, gid: int | None) -> None:
         """Set a file's mode, owner and group atomically. An argument that is None leaves that attribute unchanged."""
+        self._directory_locks.check()
         mode = None if mode is None else _mode(mode)
         owner, group = None if uid is None else user_name(uid), None if gid is None else group_name(gid)
         self._update(inode)
@@ -546,6 +563,7 @@ class Operations:
         """Change the modification time."""
         if not 0 <= mtime_ns <= NUMBER_MAX:
             raise OSError(errno.EINVAL, "the modification time must be between the years 1970 and 2262")
+        self._directory_locks.check(is_cleanup=True)
         self._update(inode)
         process, file = self._process(), self._files.get(inode.ident)
         try:

@@ -1,7 +1,8 @@
 """The two processes of the FUSE mount: a supervisor and a FUSE server.
 
-The supervisor runs as root and only mounts, tests and unmounts. The FUSE server answers the kernel's requests. It
-inherits an open /dev/fuse, and runs without privileges as the same user as totemd-files.
+The supervisor runs as root and only mounts, tests, unmounts, and looks for locks on directories.
+The FUSE server answers the kernel's requests. It inherits an open /dev/fuse, and runs without privileges as the
+same user as totemd-files.
 
 When the FUSE server exits, the kernel fails all waiting requests and the supervisor unmounts. If the supervisor was
 killed too, the stale mount is removed at the next start.
@@ -19,7 +20,17 @@ from typing import Final
 
 from totemd.errors import MachineError, OperatorError
 from totemd.files.mount.calls import StoreCalls
-from totemd.files.mount.mountpoint import DEAD_MOUNT_ERRORS, FILES, GUARD_TMPFS, Log, locked, mounted_source, unmount
+from totemd.files.mount.lock_finder import LockFinder
+from totemd.files.mount.mountpoint import (
+    DEAD_MOUNT_ERRORS,
+    FILES,
+    GUARD_TMPFS,
+    Log,
+    locked,
+    mounted_source,
+    topmost_mount,
+    unmount,
+)
 from totemd.files.mount.operations import Operations
 from totemd.files.mount.probe import MountProbe
 from totemd.files.mount.reclaim import Reclaimer
@@ -49,8 +60,12 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
     share_one_heap()
     # The two processes share their pages until one writes to them, and a garbage collection writes to every object.
     gc.freeze()
-    with MountProbe(directory, socket) as probe, closing(Reclaimer(directory, log)) as reclaimer:
-        _supervise(directory, socket, uid, gid, log, ready, probe, reclaimer)
+    with (
+        MountProbe(directory, socket) as probe,
+        closing(Reclaimer(directory, log)) as reclaimer,
+        closing(LockFinder(log)) as finder,
+    ):
+        _supervise(directory, socket, uid, gid, log, ready, probe, reclaimer, finder)
 
 
 def _supervise(
@@ -62,19 +77,21 @@ def _supervise(
     ready: Callable[[], None],
     probe: MountProbe,
     reclaimer: Reclaimer,
+    finder: LockFinder,
 ) -> None:
     with locked(directory):
         _prepare(directory, log)
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         device = _open_device()
         _mount(directory, device)
+        mount = topmost_mount(directory)
     server = 0
     try:
         ready_reader, ready_writer = os.pipe()
         server = os.fork()
         if not server:
             os.close(ready_reader)
-            _run_server(device, socket, uid, gid, ready_writer, log, reclaimer)
+            _run_server(device, socket, uid, gid, ready_writer, log, reclaimer, finder)
         os.close(device)
         os.close(ready_writer)
         if not os.read(ready_reader, 1):
@@ -82,6 +99,7 @@ def _supervise(
         log("notice", f"the shared files are mounted at {directory}")
         probe.start()
         reclaimer.start()
+        finder.start("" if mount is None else mount.device)
         ready()
         while signal.sigwait(_SIGNALS) == signal.SIGCHLD:
             ended, status = os.waitpid(server, os.WNOHANG)
@@ -164,7 +182,7 @@ def _mount(directory: Path, device: int) -> None:
 
 
 def _run_server(
-    device: int, socket: str, uid: int, gid: int, ready_writer: int, log: Log, reclaimer: Reclaimer
+    device: int, socket: str, uid: int, gid: int, ready_writer: int, log: Log, reclaimer: Reclaimer, finder: LockFinder
 ) -> None:
     """Drop privileges and serve FUSE requests in the forked child process, then exit. This function does not return."""
     status = 1
@@ -182,7 +200,7 @@ def _run_server(
         def began() -> None:
             os.write(ready_writer, b"1")
 
-        operations = Operations(StoreCalls(socket), who, log)
+        operations = Operations(StoreCalls(socket), who, log, finder.find)
         operations.backend.entries.reclaim_inodes = reclaimer.request
         Threads(device, Requests(operations, began), log).run()
         status = 0

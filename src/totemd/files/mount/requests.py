@@ -6,8 +6,6 @@ import os
 import stat
 import time
 from collections.abc import Callable
-from itertools import count
-from math import gcd
 from typing import Final
 
 from totemd.files.mount import wire
@@ -50,7 +48,6 @@ class Requests:
         """Sends an unsolicited notification to the kernel."""
         self._operations = operations
         self._on_init = began
-        self._numbers = count(1)
         self._listings: dict[int, list[bytes]] = {}
         """The cached listing of each open directory, by FUSE handle. A read at offset 0 refreshes it."""
         self._handlers: dict[int, Callable[[Inode, bytes], bytes]] = {
@@ -191,7 +188,7 @@ class Requests:
     def _statfs(self, inode: Inode, request: bytes) -> bytes:
         space = self._operations.statfs(inode)
         # A quota can be smaller than a page.
-        unit = gcd(space.bytes_, PAGE_BYTES)
+        unit = 1 if space.bytes_ % PAGE_BYTES else PAGE_BYTES
         blocks, free = space.bytes_ // unit, space.free_bytes // unit
         entries = space.entries, space.free_entries
         return wire.STATFS_OUT.pack(blocks, free, free, *entries, unit, NAME_BYTES, unit)
@@ -243,8 +240,7 @@ class Requests:
     # Open directories
 
     def _opendir(self, inode: Inode, request: bytes) -> bytes:
-        self._operations.opendir(inode)
-        return wire.OPEN_OUT.pack(next(self._numbers), 0)
+        return wire.OPEN_OUT.pack(self._operations.opendir(inode), 0)
 
     def _readdir(self, inode: Inode, request: bytes) -> bytes:
         number, offset, size, _, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
@@ -269,6 +265,7 @@ class Requests:
 
     def _releasedir(self, inode: Inode, request: bytes) -> bytes:
         self._listings.pop(_file(request), None)
+        self._operations.releasedir(_file(request))
         return b""
 
 

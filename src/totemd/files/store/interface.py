@@ -367,6 +367,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
             "disk_write_s": round(store.disk.write_s, 6),
             "sealed": store.sealed,
             "exposes_secrets": not store.sealed and store.disk.secret_paths.has_confidential_file(store.view.tree),
+            "quotas_damaged": state.quotas.is_damaged(tree),
             "locks": len(state.locks),
             "witness": "" if replica is None else replica.witness.status,
             "release": "" if replica is None or reason else str(replica.release),
