@@ -3,6 +3,7 @@
 The mounts may differ from the model in one way: until a write is committed, the other node has the previous content.
 """
 
+import fcntl
 import os
 import shutil
 import stat
@@ -170,7 +171,11 @@ class TwoMounts(RuleBasedStateMachine):
 
         if self.may_write(opened):
             assert self.both(opened, write, actor)
-            opened.has_written = True
+            twins = [other for other in self.files if (other.node, other.key) == (opened.node, opened.key)]
+            if fcntl.fcntl(opened.model, fcntl.F_GETFL) & os.O_APPEND and not any(twin.has_written for twin in twins):
+                self.committed(opened.node, opened.key)
+            else:
+                opened.has_written = True
 
     @precondition(lambda self: self.files)
     @rule(pick=PICKS, size=st.integers(0, 8), actor=THREADS)
