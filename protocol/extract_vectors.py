@@ -281,7 +281,7 @@ def _sequencer() -> Iterator[tuple[str, str, dict[str, Any]]]:
     message = groups.GROUP_MESSAGE.build({"groups": [b"sea"], "body": b"done"})
     packed = groups.PACKED.build({"version": 0, "type": 0, "fragmented": 0, "continuation": 0, "pieces": [message]})
     term, stamp = 77, 512 * ((1 << 32) + 1500) + 2
-    submitted = {"stamp": stamp, "this_seqno": 12, "index": 4, "seen": 80, "payload": packed}
+    submitted = {"stamp": stamp, "this_seqno": 12, "index": 4, "unused": 0, "payload": packed}
     for flags, name in ((0, "agreed"), (1, "safe"), (2, "with a backlog"), (4, "exempt")):
         yield "submission", name, {**start(3, flags, term), **submitted}
     yield "refusal", "of an overtaken submission", {**start(1, 0), "term": term, "index": 4, "stamp": stamp + 511}

@@ -163,7 +163,7 @@ SUBMISSION = Struct(
     "this_seqno" / Int32sl,
     "ring" / RING_ID,
     "index" / Int32ul,
-    "seen" / Int32ul,
+    "unused" / Int32ul,
     "payload" / GreedyBytes,
 )
 """`header.target_nodeid` is the term, `header.encapsulated` has flags: 1 SAFE, 2 backlog, 4 exempt."""

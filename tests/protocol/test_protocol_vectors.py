@@ -187,9 +187,7 @@ def _submission(f: Fields, _: bytes) -> sequencing.Submission:
     numbers = header["target_nodeid"], f["index"], f["stamp"], f["this_seqno"]
     flags = bool(header["encapsulated"] & 1), bool(header["encapsulated"] & 2)
     needs_confirmation = not header["encapsulated"] & 4
-    return sequencing.Submission(
-        header["nodeid"], _ring(f["ring"]), *numbers, *flags, f["payload"], f["seen"], needs_confirmation
-    )
+    return sequencing.Submission(header["nodeid"], _ring(f["ring"]), *numbers, *flags, f["payload"], needs_confirmation)
 
 
 def _refusal(f: Fields, _: bytes) -> sequencing.Refusal:

@@ -23,7 +23,7 @@ class RingPort(Protocol):
 
         `safe` requests Totem's safe delivery: the packet is delivered only after all members have received it. Set
         `goes_on` if the packet ends with a fragment of a message that continues in the next packet. Set
-        `needs_confirmation` if a program may take the packet's delivery as proof that the cluster has it.
+        `needs_confirmation` if a sequencer shall ask a majority to acknowledge the packet.
         """
 
     def restart_unfinished(self, preface: bytes) -> None:

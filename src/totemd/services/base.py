@@ -74,7 +74,7 @@ class Host(Protocol):
         """Queue a service message for multicast on the ring. Return False if the queue is full.
 
         `message` includes the 16-byte header. `safe` selects SAFE instead of AGREED delivery. `needs_confirmation`
-        says that the sender may take the delivery as proof that the cluster has the message.
+        says that a sequencer shall ask a majority to acknowledge the message.
         """
 
     def set_timer(self, name: str, delay_s: float, action: Callable[[], None]) -> None:

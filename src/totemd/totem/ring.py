@@ -162,8 +162,8 @@ class Ring:
         """Queue a packet for totally ordered delivery. Return False if the queue is full or this node has left.
 
         `payload` must not exceed `payload_size` bytes. `safe` requests safe delivery instead of agreed delivery.
-        `goes_on` means that the next packet continues the same message. Without `needs_confirmation`, this node may
-        deliver any number of such packets while it is cut off.
+        `goes_on` means that the next packet continues the same message. With `needs_confirmation`, a sequencer asks a
+        majority to acknowledge the packet, and pauses while that is late.
         """
         core = self._core
         queue = core.ordering.current_queue()

@@ -107,11 +107,6 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
     return bodies if start == size else None
 
 
-def count_pieces(payload: bytes) -> int:
-    """Return the number of pieces that a packet declares; 1 if it is too short for a header."""
-    return payload[6] + 256 * payload[7] if len(payload) >= GROUP_PACKET_HEADER_SIZE else 1
-
-
 def cut_packet(payload: bytes, size: int) -> list[tuple[bytes, bool]]:
     """Cut a packet of this node into up to three that carry the same messages, the first of at most `size` bytes.
 

@@ -685,7 +685,7 @@ def encode_submission(packet: Submission) -> bytes:
         flags |= sequencing.EXEMPT
     head = sequencing.SUBMISSION.pack(
         MAGIC, VERSION, PacketType.SUBMISSION, flags, packet.sender, packet.term, packet.stamp, packet.this_seqno,
-        packet.ring.rep, packet.ring.seq, packet.index, packet.seen,
+        packet.ring.rep, packet.ring.seq, packet.index,
     )  # fmt: skip
     return head + packet.payload
 

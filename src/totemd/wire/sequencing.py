@@ -8,7 +8,7 @@ from totemd.ids import NodeId, RingId
 from totemd.record import record
 
 # A submission is as long as an mcast and has its ring id in the same place, because recovery encapsulates both.
-SUBMISSION: Final = Struct("<HbbBIIQiIQII")
+SUBMISSION: Final = Struct("<HbbBIIQiIQI4x")
 REFUSAL: Final = Struct("<HbbBI4xIQIIQ")
 PROGRESS: Final = Struct("<HbbBI4xIQII")
 
@@ -48,8 +48,6 @@ class Submission:
     safe: bool
     has_backlog: bool
     payload: bytes
-    seen: int = 0
-    """The sender's earlier packet that must be confirmed before this one is ordered; 0 for none."""
     needs_confirmation: bool = True
 
 
@@ -88,7 +86,7 @@ def _require(data: bytes, size: int, name: str) -> None:
 
 def decode_submission(data: bytes) -> Submission:
     _require(data, SUBMISSION.size, "submission")
-    _, _, _, flags, sender, term, stamp, this_seqno, rep, seq, index, seen = SUBMISSION.unpack_from(data)
+    _, _, _, flags, sender, term, stamp, this_seqno, rep, seq, index = SUBMISSION.unpack_from(data)
     return Submission(
         sender=sender,
         ring=RingId(rep, seq),
@@ -99,7 +97,6 @@ def decode_submission(data: bytes) -> Submission:
         safe=bool(flags & SAFE),
         has_backlog=bool(flags & BACKLOG),
         payload=data[SUBMISSION.size :],
-        seen=seen,
         needs_confirmation=not flags & EXEMPT,
     )
 

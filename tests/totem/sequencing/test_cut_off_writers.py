@@ -1,4 +1,4 @@
-"""What a side without quorum still delivers of its own, judged by the rule with which pmxcfs merges its databases."""
+"""What a side without quorum still delivers of its own: to libcpg clients such as pmxcfs, and under a sequencer."""
 
 from random import Random
 
@@ -6,6 +6,7 @@ import pytest
 
 from markers import slow
 from simulator.history import Delivered, GroupChanged, QuorumChanged
+from simulator.process import Guest
 from simulator.schedules.schedule import NetworkPath
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
 from totemd.wire.packets import PacketType
@@ -37,14 +38,23 @@ def write(world, nodeid, seconds, gap_s, size, *, waits):
         world.run(gap_s)
 
 
+def join_through_libcpg(life):
+    client = Guest()
+    life.node.cpg.connect(client)
+    life.call(lambda: life.node.cpg.join(client, b"of the library", 4711))
+
+
 def split_under_a_writer(
-    nodes, side, writer, *, seed, way="both", delay_s=0.0002, far_s=0.0, silence_ms=1000, gap_s, size, waits, prelude
+    nodes, side, writer, *, seed, way="both", delay_s=0.0002, far_s=0.0, libcpg=False, gap_s, size, waits, prelude
 ):
     """Cut `side` off while `writer` writes, after `prelude` writes. The other side is `far_s` further away.
 
     Return the world, and the time of the first write.
     """
-    world = just_formed(nodes, seed, silence_ms=silence_ms)
+    world = just_formed(nodes, seed)
+    if libcpg:
+        for life in world.living:
+            join_through_libcpg(life)
     usual, across = world.network.arrivals, links_of(world, side, "both")
     world.network.arrivals = lambda source, target, now: [
         at + far_s * ((source, target) in across) for at in usual(source, target, now)
@@ -55,6 +65,8 @@ def split_under_a_writer(
     for _ in range(prelude):
         world.send(writer, size)
         world.run(max(gap_s, 4 * (delay_s + far_s)))
+        if libcpg:
+            assert world.run(1, lambda: world.lives[writer].process.settled)
     world.network.blocked = links_of(world, side, way)
     write(world, writer, 0.6, gap_s, size, waits=waits)
     world.run(8)
@@ -62,7 +74,7 @@ def split_under_a_writer(
 
 
 @pytest.mark.parametrize("seed", [*range(5), *slow(*range(5, 150))])
-def test_a_node_that_is_cut_off_does_not_win_the_merge(seed):
+def test_pmxcfs_on_a_node_that_is_cut_off_does_not_win_the_merge(seed):
     random = Random(seed)
     nodes = random.choice((3, 3, 4, 5))
     writer = random.choice((1, random.randint(1, nodes)))
@@ -75,7 +87,8 @@ def test_a_node_that_is_cut_off_does_not_win_the_merge(seed):
         delay_s=random.choice((0.0001, 0.001, 0.008)),
         gap_s=random.choice((0.001, 0.005, 0.02)),
         size=random.choice((40, 900, 5000)),
-        waits=random.random() < 0.5,
+        libcpg=True,
+        waits=True,
         prelude=random.choice((0, 3, 3 * DOMINANT_SCORE)),
     )
     other = writer % nodes + 1
@@ -90,12 +103,15 @@ def test_a_node_that_is_cut_off_does_not_win_the_merge(seed):
 @pytest.mark.parametrize("prelude", [0, *slow(3), 3 * DOMINANT_SCORE])
 @pytest.mark.parametrize(("nodes", "writer"), [(5, 1), (5, 2), *slow((7, 3))])
 @pytest.mark.parametrize(("delay_s", "far_s"), [(0.001, 0.0), (0.0002, 0.008)])
-def test_a_writer_in_a_minority_with_the_sequencer_gets_one_write_back(nodes, writer, prelude, delay_s, far_s):
+def test_a_minority_with_the_sequencer_stops_ordering_within_two_round_trips(nodes, writer, prelude, delay_s, far_s):
     side = set(range(1, nodes // 2 + 1))
     world, began = split_under_a_writer(
         nodes, side, writer, seed=0, delay_s=delay_s, far_s=far_s, gap_s=0.0002, size=200, waits=True, prelude=prelude
     )
-    assert len(set(database(world, writer, began)) - set(database(world, nodes, began))) <= 1
+    alone = set(database(world, writer, began)) - set(database(world, nodes, began))
+    times = [event.time for event in events(world, Delivered, began) if event.node == writer and event.message in alone]
+    round_trip_s = 2 * (delay_s + far_s)
+    assert times[-1] - times[0] < 2 * round_trip_s
 
 
 @pytest.mark.parametrize("size", [40, *slow(900), 5000])
@@ -108,15 +124,6 @@ def test_a_node_that_is_cut_off_sends_only_one_more_message_in_that_ring(writer,
     own = [event for event in world_events if event.node == writer]
     before_change = own[: next(place for place, event in enumerate(own) if isinstance(event, GroupChanged))]
     assert len({event.message for event in before_change} - set(world.heard(writer % 3 + 1))) <= 1
-
-
-@pytest.mark.parametrize("writer", [1, 2])
-@pytest.mark.parametrize("silence_ms", [0, 1000])
-def test_a_burst_after_the_cut_is_not_delivered_with_quorum(writer, silence_ms):
-    world, began = split_under_a_writer(
-        3, {writer}, writer, seed=0, silence_ms=silence_ms, gap_s=0.0001, size=40, waits=False, prelude=0
-    )
-    assert len(set(database(world, writer, began)) - set(database(world, 3, began))) <= 1
 
 
 @pytest.mark.parametrize("side", [{1}, *slow({3}, {1, 2})], ids=str)

@@ -1,13 +1,11 @@
-"""What a sequencer sends and delivers while acknowledgements are missing ([SEQ-13], [SEQ-30], [SEQ-31], [CONG-9])."""
+"""What a sequencer sends while acknowledgements are missing ([SEQ-13], [SEQ-30], [CONG-9])."""
 
 from itertools import product
-from random import Random
 
 import pytest
 from watched_ring import HOP_S, WatchedRing
 
 from totemd.totem.sequencing.flight import Flight
-from totemd.wire.groups import encode_group_packet
 from totemd.wire.packets import GUARANTEE_SAFE, HoldCancel, Mcast
 from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, ASKS_OFFSET, Progress
 from worlds.scripted_ring import (
@@ -34,41 +32,17 @@ def test_in_every_split_only_more_than_half_of_the_ring_confirms(make_cluster, n
         ring = WatchedRing(make_cluster, nodes)
         side = (1, *companions)
         ring.cluster.partition(side, tuple(set(ring.nodes).difference(side)))
-        ring.send(1, 4)
-        ring.run(40 * HOP_S)
-        assert len(ring.delivered(1)) == (4 if 2 * len(side) > nodes else 1), side
+        # The second message is ordered only if the first has been confirmed.
+        for _ in range(2):
+            ring.send(1)
+            ring.run(40 * HOP_S)
+        assert len(ring.delivered(1)) == (2 if 2 * len(side) > nodes else 1), side
 
 
-@pytest.mark.parametrize("nodes", range(2, 9))
-def test_one_own_message_is_delivered_beyond_what_a_majority_has_whichever_reports_are_lost_or_late(nodes):
-    random = Random(nodes)
-    for _ in range(6):
-        me = random.randint(1, nodes)
-        node = ScriptedNode(nodes, me, sequencer=me)
-        reported = dict.fromkeys(node.peers, 0)
-        completed = {}
-        safe = set()
-        for _ in range(40):
-            last = len(completed) + 1
-            if random.random() < 0.4:
-                count = completed[last + 1] = random.choice((0, 1, 1, 1, 2))
-                if random.random() < 0.1:
-                    safe.add(last + 1)
-                node.ring.submit(encode_group_packet(0, 0, [b"x"] * max(1, count)), last + 1 in safe, not count)
-                node.wait(0)
-            else:
-                peer = random.choice(node.peers)
-                aru = random.randint(max(0, last - 3), last)
-                reported[peer] = max(reported[peer], aru)
-                node.report([peer], aru)
-            expected = unconfirmed = 0
-            for seq, count in completed.items():
-                holders = 1 + sum(aru >= seq for aru in reported.values())
-                unconfirmed += count if 2 * holders <= nodes else 0
-                if unconfirmed > 1 or (seq in safe and holders < nodes):
-                    break
-                expected += 1
-            assert len(node.delivered) == expected
+def test_the_sequencer_delivers_its_own_messages_without_a_confirmation():
+    node = ScriptedNode(5, sequencer=1)
+    node.send(3)
+    assert len(node.delivered) == 3
 
 
 def test_the_members_that_acknowledge_a_burst_are_the_least_majority_after_the_sequencer():
@@ -84,26 +58,12 @@ def test_the_members_that_acknowledge_a_burst_are_the_least_majority_after_the_s
             assert reports == [(sequencer, aru, False) for aru in expected]
 
 
-def test_a_member_in_half_of_the_ring_or_less_gets_one_message_back():
-    for nodes in range(2, 7):
-        for others in subsets(range(3, nodes + 1)):
-            node = ScriptedNode(nodes, sequencer=1)
-            node.receive(submission(2, 0, 10))
-            node.report([2, *others])
-            node.receive(submission(2, 1, 20, seen=2))
-            assert len(node.take(Mcast)) == (2 if 2 * (2 + len(others)) > nodes else 1)
-
-
-def test_a_submission_waits_only_for_the_confirmation_of_what_its_sender_has_seen():
-    for nodes, seen, confirmed in product((2, 3, 4, 5, 6), (0, 2, 3), (1, 2, 3, 4)):
-        node = ScriptedNode(nodes, sequencer=1)
-        node.send(3)
-        node.report(node.peers, confirmed)
-        node.sent.clear()
-        node.receive(submission(2, 0, 10), submission(2, 1, 20, seen=seen))
-        burst = node.packets(Mcast)
-        assert len(burst) == (2 if nodes <= 3 or seen <= confirmed else 1)
-        assert asking(burst, ASKS_CONFIRMERS) == ([] if nodes <= 3 else [len(burst)])
+@pytest.mark.parametrize("nodes", range(2, 7))
+def test_submissions_ask_the_confirmers_unless_their_sender_and_the_sequencer_are_a_majority(nodes):
+    node = ScriptedNode(nodes, sequencer=1)
+    node.receive(submission(2, 0, 10), submission(2, 1, 20))
+    burst = node.packets(Mcast)
+    assert (len(burst), asking(burst, ASKS_CONFIRMERS)) == (2, [] if nodes <= 3 else [2])
 
 
 def test_submissions_go_first_and_only_the_end_of_each_burst_asks():
@@ -205,22 +165,14 @@ def test_a_second_timeout_during_an_objection_does_not_prolong_it_but_a_missing_
         assert bool(node.visit().target & 3) == (not is_ordered)
 
 
-def test_a_term_that_ends_leaves_its_last_burst_unconfirmed_and_its_confirmers_still_report():
+def test_a_sequencer_asks_for_no_confirmation_after_its_term():
     node = ScriptedNode(4, sequencer=1)
     node.send(8, 1000)
     node.receive(submission(2, 0, 10, has_backlog=True))
     assert node.core.sequencing.term.sequencer == 2
-    node.report([2])
-    assert len(node.delivered) == 1
-    node.report([3])
-    assert len(node.delivered) == 9
-    for asks, is_one_batch in product((0, ASKS_CONFIRMERS), BOTH):
-        node = ScriptedNode(4, me=2, sequencer=1)
-        node.ring.receive(mcast(2, asks=asks), node.now)
-        if not is_one_batch:
-            node.wait(0)
-        node.receive(appointment(3, 4))
-        assert [sent.target for sent in node.take(Progress)] == ([1] if asks else [])
+    node.wait(0.2)
+    assert not any(sent.packet.asks for sent in node.take(Progress))
+    assert (len(node.delivered), node.core.stats.sequencer_timeouts) == (9, 0)
 
 
 def test_a_full_window_has_been_polled_at_half_and_each_further_quarter():

@@ -55,14 +55,11 @@ def test_hops_do_not_depend_on_size_or_rate(nodes, rate, delay_s):
     everybody = list(world.hosts)
     # A simulated daemon's own work takes a fraction of a hop.
     median, tail = measure(world, everybody, rate, count)
-    # The sequencer delivers its own message, and all behind it, only when the one before has been confirmed.
-    own_per_round_trip = rate / nodes * 2 * delay_s
-    assert (round(median), round(tail)) in ([(2, 2), (2, 3)] if own_per_round_trip > 0.2 else [(2, 2)])
+    assert (round(median), round(tail)) == (2, 2)
     assert round(measure(world, everybody, rate, count // 2, safe=True)[1]) == 4
     measure(world, [nodes], rate, 2 * DOMINANT_SCORE)
     median, tail = measure(world, [nodes], rate, count)
-    assert round(median) <= (2 if rate * 2 * delay_s > 0.5 else 1)
-    assert round(tail) <= 2
+    assert (round(median), round(tail)) == (1, 1)
     world.check()
 
 

@@ -95,9 +95,17 @@ def test_the_sequencer_keeps_only_what_members_can_have_pending():
     node.receive(submission(2, 1, 2))
     assert ordered(node) == list(range(1, 46))
     node = ScriptedNode(4, sequencer=1)
+    node.send()
+    # While the confirmation is late, the sequencer orders nothing.
+    node.wait(2 * ROUND_TRIP_S)
     for first in (0, 100):
-        node.receive(*[submission(2, index, 1 + index, seen=2) for index in range(first, first + 100)])
-    assert len(node.core.sequencing.term.accepted) == 4 * 44
+        node.receive(*[submission(2, index, 1 + index) for index in range(first, first + 100)])
+    assert len(node.core.sequencing.term.arrived) == 4 * 44
+    node = ScriptedNode(4, sequencer=1, limits_window=True, window_size_packets=1)
+    for first in (0, 100):
+        node.receive(*[submission(2, index, 1 + index) for index in range(first, first + 100)])
+    term = node.core.sequencing.term
+    assert (len(term.accepted), len(term.arrived)) == (99, 4 * 44 - 99)
     for ahead_us in (-1, 0, 1):
         node = ScriptedNode(sequencer=1)
         node.wait(2)
@@ -153,7 +161,7 @@ def order(node, submitted):
     node.receive(mcast(node.core.ordering.aru + 1, 2, number=submitted.this_seqno, clock_us=clock_us))
 
 
-def test_a_submission_has_the_sequencers_time_and_what_its_sender_has_seen():
+def test_a_submission_has_the_sequencers_time():
     for me in (1, 2, 4):
         node = ScriptedNode(4, me, sequencer=3)
         node.receive(mcast(2, 3, clock_us=250_000))
@@ -165,8 +173,8 @@ def test_a_submission_has_the_sequencers_time_and_what_its_sender_has_seen():
         node.wait(1 / 1024)
         node.send(safe=True)
         assert node.packets(Submission) == [
-            submission(me, index, time_us * US + me - 1, payload=b"\0", seen=seen, safe=index == 2)
-            for index, time_us, seen in [(0, 250_000, 0), (1, 250_001, 0), (2, 250_976, 5)]
+            submission(me, index, time_us * US + me - 1, payload=b"\0", safe=index == 2)
+            for index, time_us in enumerate((250_000, 250_001, 250_976))
         ]
         assert (node.core.stats.token_ask_tx, node.core.stats.mcast_tx) == (3, 1)
 

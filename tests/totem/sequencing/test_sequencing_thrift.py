@@ -1,18 +1,16 @@
-"""The acknowledgements and repetitions that are left out, and what is withheld instead ([SEQ-33], [SEQ-34])."""
+"""The acknowledgements and repetitions that are left out ([SEQ-33])."""
 
 from itertools import product
-from random import Random
 from types import SimpleNamespace
 
 import pytest
 from watched_ring import HOP_S, WatchedRing
 
-from markers import slow
 from totemd.groups.packing import Packer
 from totemd.wire.packets import Mcast, PacketType
-from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, ASKS_OFFSET, Progress, Refusal, Submission
+from totemd.wire.sequencing import ASKS_CONFIRMERS, ASKS_OFFSET, Progress, Refusal, Submission
 from worlds.detector_world import formed
-from worlds.scripted_ring import BOTH, HEADER, ROUND_TRIP_S, ScriptedNode, appointment, mcast, submission
+from worlds.scripted_ring import BOTH, HEADER, ROUND_TRIP_S, ScriptedNode, mcast, submission
 
 
 def asks(node, flag=ASKS_CONFIRMERS):
@@ -72,12 +70,8 @@ def test_exempt_packets_do_not_weaken_the_others():
     sequencer.receive(submission(2, 0, 10), submission(3, 0, 20, needs_confirmation=False))
     assert asks(sequencer) == [False, True]
     member = ScriptedNode(5, me=2, sequencer=1)
-    submitted = []
-    for needs_confirmation in (True, False, True):
-        sequencer.send(needs_confirmation=needs_confirmation)
-        submitted.append(send_and_order(member, needs_confirmation=needs_confirmation))
-    assert len(sequencer.delivered) == 4
-    assert [(packet.needs_confirmation, packet.seen) for packet in submitted] == [(True, 0), (False, 0), (True, 2)]
+    submitted = [send_and_order(member, needs_confirmation=needed) for needed in (True, False, True)]
+    assert [packet.needs_confirmation for packet in submitted] == [True, False, True]
 
 
 def test_a_packet_needs_confirmation_if_any_of_its_messages_does():
@@ -99,65 +93,6 @@ def test_a_large_minority_delivers_one_message_of_all_its_occasional_writers_tog
         ring.send(writer)
         ring.run(6 * HOP_S)
     assert len(ring.delivered(5)) - before == 1
-
-
-def test_a_member_collects_an_earlier_terms_confirmation_before_it_delivers_its_next_message():
-    node = ScriptedNode(16, me=2, sequencer=1)
-    send_and_order(node)
-    node.receive(appointment(3, 16))
-    assert asked(node) == []
-    second = send_and_order(node)
-    assert (second.seen, asked(node)) == (0, [*range(3, 11)])
-    node.report(range(3, 10), 2)
-    node.report([10], 1)
-    node.wait(1.5 * ROUND_TRIP_S)
-    node.send()
-    assert (len(node.delivered), asked(node), node.packets(Submission)) == (1, [10], [])
-    node.report([10], 2)
-    assert len(node.delivered) == 2
-    assert [packet.seen for packet in node.packets(Submission)] == [4]
-
-
-@pytest.mark.parametrize("flag", [0, ASKS_ALL, ASKS_CONFIRMERS])
-def test_a_member_relies_on_a_new_sequencer_only_if_that_has_asked_the_confirmers(flag):
-    node = ScriptedNode(16, me=2, sequencer=1)
-    send_and_order(node)
-    node.receive(appointment(3, 16), mcast(4, asks=flag), mcast(5))
-    second = send_and_order(node)
-    expected = (2, 0, 4) if flag == ASKS_CONFIRMERS else (0, 8, 3)
-    assert (second.seen, len(asked(node)), len(node.delivered)) == expected
-
-
-@pytest.mark.parametrize("successor", [2, 3])
-def test_a_new_term_gives_no_second_unconfirmed_message(successor):
-    node = ScriptedNode(7, me=2, sequencer=1)
-    send_and_order(node)
-    node.receive(appointment(3, successor))
-    if successor == 2:
-        node.send()
-    else:
-        send_and_order(node)
-    node.report([1, 3])
-    assert len(node.delivered) == 1
-    node.report([4])
-    assert len(node.delivered) == 2
-
-
-@pytest.mark.parametrize("seed", [0, *slow(*range(1, 20))])
-def test_each_waiting_writer_in_a_large_minority_gets_one_message_back(make_cluster, seed):
-    random = Random(seed)
-    ring = WatchedRing(make_cluster, 24 if seed % 2 else 16, seed=seed)
-    half = len(ring.nodes) // 2
-    ring.cluster.partition(ring.nodes[:half], ring.nodes[half:])
-    writers = random.sample(ring.nodes[:half], 1 + seed % 5)
-    for _ in range(30):
-        writer = random.choice(writers)
-        if set(ring.sent[writer]) <= set(ring.delivered(writer)):
-            ring.send(writer)
-        ring.run(random.choice((0.5, 3)) * HOP_S)
-    assert max(len(set(ring.sent[writer]) & set(ring.delivered(writer))) for writer in writers) == 1
-    if seed:
-        ring.judge()
 
 
 def test_the_open_packet_goes_on_filling_while_the_window_is_too_full_for_the_next():

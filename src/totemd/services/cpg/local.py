@@ -55,7 +55,7 @@ class LocalProcess:
         """Whether the ring has delivered this process's join message."""
         self.initial_configuration = initial_configuration
         self.needs_confirmation = needs_confirmation
-        """Whether the process may take the delivery of its own message as proof that the cluster has it."""
+        """Whether a sequencer asks a majority to acknowledge the process's messages."""
         self.hears_of_departures = False
         """Whether the process is told of departing members before a broken ring's last messages."""
         self.departing: tuple[CpgMember, ...] = ()

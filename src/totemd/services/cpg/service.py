@@ -138,7 +138,7 @@ class Cpg:
         """Start joining a client to a process group. The client gets a group membership event when the join completes.
 
         With `initial_configuration`, the client then also gets the current ring membership. A client that waits for
-        its peers' answers, and concludes nothing from the delivery of its own messages, may clear `needs_confirmation`.
+        its peers' answers paces itself, and may clear `needs_confirmation`.
 
         Raise ServiceError with one of these codes:
 

@@ -13,7 +13,7 @@ _LEFT: Final = State.LEFT
 def deliver(core: Core) -> None:
     """Deliver all messages that are next in the total order.
 
-    A SAFE message, and everything after it, waits until every member is known to have it. So does a withheld one.
+    A SAFE message, and everything after it, waits until every member is known to have it.
     """
     ordering = core.ordering
     items = ordering.window.items
@@ -21,8 +21,7 @@ def deliver(core: Core) -> None:
         message = items.get(ordering.high_delivered + 1)
         if message is None:
             return
-        must_wait = message.guarantee == GUARANTEE_SAFE or message.seq >= ordering.withheld_from
-        if must_wait and ordering.high_delivered >= ordering.safe_up_to:
+        if message.guarantee == GUARANTEE_SAFE and ordering.high_delivered >= ordering.safe_up_to:
             return
         ordering.high_delivered += 1
         if message.guarantee == GUARANTEE_APPOINTMENT:

@@ -46,7 +46,7 @@ def catch_up(core: Core, members: Collection[NodeId]) -> None:
     The recovery would deliver these messages between the loss of quorum and the membership change, where corosync
     shows a libcpg client none.
     """
-    if not core.sequencing.serves_libcpg or core.now < core.traffic.caught_up_at + core.detector.timing.interval_s:
+    if not core.keeps_corosync_order or core.now < core.traffic.caught_up_at + core.detector.timing.interval_s:
         return
     core.traffic.caught_up_at = core.now
     request = encode_gap(Gap(core.me, core.membership.ring, core.ordering.aru + 1, PACKETS_MAX, True))

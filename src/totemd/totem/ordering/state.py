@@ -19,7 +19,6 @@ LAP_TIMEOUT_FACTOR: Final = 2
 """Multiple of the expected rotation time that the representative waits before it retransmits the token."""
 
 UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
-NOTHING_WITHHELD: Final = 1 << 32
 
 
 @record
@@ -32,7 +31,7 @@ class Outgoing:
     goes_on: bool
     """Whether further fragments of the same message follow."""
     needs_confirmation: bool = True
-    """Whether a program may take its delivery as proof that the cluster has it."""
+    """Whether the sequencer asks a majority to acknowledge it, and slows down if that is late."""
 
 
 class Ordering:
@@ -50,8 +49,6 @@ class Ordering:
         self.high_delivered = 0
         self.last_aru = 0
         self.safe_up_to = 0
-        self.withheld_from = NOTHING_WITHHELD
-        """This node's first message that must be confirmed before its delivery (`sequencing.pacing`)."""
         # The last installed ring, while another one is being formed
         self.old_aru = 0
         self.old_high = 0
@@ -196,10 +193,6 @@ class Ordering:
         """Record that sequence numbers up to `seq` have been assigned."""
         self.high = max(self.high, seq)
 
-    def withhold(self, seq: int) -> None:
-        """Deliver the messages from `seq` on only when all members have them."""
-        self.withheld_from = seq
-
     def release_stable(self) -> None:
         """Discard the delivered messages that all members have."""
         self.window.release(min(self.safe_up_to, self.high_delivered))
@@ -251,7 +244,6 @@ class Ordering:
         self.window, self.recovery_window = self.recovery_window, Window()
         self.window.release(last_recovered)
         self.high_delivered = last_recovered
-        self.withheld_from = NOTHING_WITHHELD
         self.last_aru = self.safe_up_to = 0
         self._forget_requests()
 

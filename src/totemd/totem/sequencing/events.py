@@ -115,12 +115,7 @@ def _send_as_member(core: Core) -> bool:
     """Submit the queued packets, or call for the token. Return whether the layer above has had a turn."""
     state = core.sequencing
     ordering = core.ordering
-    # These are for the messages of an earlier term.
-    pacing.take_acknowledgements(core)
     ordering.release_stable()
-    if state.confirmation_retry.is_overdue:
-        # The answer may just have arrived.
-        progress.set_timers(core)
     if state.term.sequencer == TOKEN:
         state.wanted = False
         if ordering.queue or core.upper.waits_for_token():

@@ -1,4 +1,4 @@
-"""The messages for whose acknowledgements this node waits, mostly as a sequencer (protocol/, "The sequencer").
+"""The messages for whose acknowledgements this node waits as a sequencer (protocol/, "The sequencer").
 
 A message is *confirmed* once a majority of the members has it, and *stable* once all have.
 """
@@ -9,7 +9,6 @@ from typing import Final
 
 from totemd.record import record
 from totemd.totem.ordering.congestion import Baseline
-from totemd.totem.ordering.state import NOTHING_WITHHELD
 
 # The estimate of the quickest confirmation follows a path that has become longer, but hardly a growing queue.
 QUICKEST_GROWTH: Final = 1.01
@@ -39,16 +38,8 @@ class Burst:
     sent_at: float
 
 
-@record
-class OwnPacket:
-    """A packet of this node, which it may deliver only when message `depends_on` is confirmed."""
-
-    seq: int
-    depends_on: int
-
-
 class Flight:
-    """This outlasts a term, because the acknowledgements for its last messages arrive in the next."""
+    """The estimates and the bytes in flight outlast a term."""
 
     def __init__(self, last_recovered: int) -> None:
         # Congestion control
@@ -73,10 +64,6 @@ class Flight:
         """A majority has all messages up to this one."""
         self.unconfirmed: deque[Burst] = deque()
         """The bursts that wait for a majority, oldest first."""
-        self.own: deque[OwnPacket] = deque()
-        """This node's own packets that it withholds, oldest first."""
-        self.last_own = 0
-        """This node's last packet that needs confirmation, whichever sequencer has ordered it."""
         self.quickest_s = 0.0
         """The quickest recent confirmation; 0 until there is one."""
         self.usual_s = 0.0
@@ -145,16 +132,12 @@ class Flight:
         self._drained_at = now
         return poll
 
-    def forget_polls(self) -> None:
-        """End the rounds of a term that is over, because only a sequencer collects the reports of all members."""
+    def end_term(self) -> None:
+        """Stop waiting for acknowledgements, because members report only to the present sequencer."""
         self.polls.clear()
+        self.unconfirmed.clear()
 
     # Confirmation
-
-    @property
-    def awaited(self) -> int:
-        """Up to which message all are confirmed, or in a burst that waits for it."""
-        return self.unconfirmed[-1].last_seq if self.unconfirmed else self.confirmed
 
     def await_confirmation(self, seq: int, now: float) -> None:
         continues_burst = bool(self.unconfirmed) and self.unconfirmed[-1].sent_at == now
@@ -168,8 +151,6 @@ class Flight:
         while self.unconfirmed and self.unconfirmed[0].last_seq <= self.confirmed:
             burst = self.unconfirmed.popleft()
             self._note_confirmation(burst.sent_at, now)
-        while self.own and self.own[0].depends_on <= self.confirmed:
-            self.own.popleft()
 
     def _note_confirmation(self, sent_at: float, now: float) -> None:
         seconds = now - sent_at
@@ -180,14 +161,3 @@ class Flight:
         self.quickest_s = seconds
         self._confirmed_at = now
         self._note_answer(sent_at, now)
-
-    def note_own(self, seq: int, depends_on: int) -> None:
-        """Note that this node's packet has been ordered, and withhold it until `depends_on` is confirmed."""
-        assert depends_on <= self.awaited, "no confirmation would release the packet"
-        self.last_own = seq
-        if depends_on > self.confirmed:
-            self.own.append(OwnPacket(seq, depends_on))
-
-    def first_withheld(self) -> int:
-        """Return the first packet whose delivery would give this node a second unconfirmed message of its own."""
-        return self.own[0].seq if self.own else NOTHING_WITHHELD

@@ -1,7 +1,7 @@
-"""When the sequencer may multicast, and when it may deliver its own messages (protocol/, "The sequencer").
+"""When the sequencer may multicast (protocol/, "The sequencer").
 
-Its messages ask for the acknowledgements that decide both. A burst on which a delivery may depend asks the
-*confirmers*, which make a majority together with the sequencer. A few times per congestion window, a *poll* asks all.
+Its messages ask for the acknowledgements that decide that. A burst asks the *confirmers*, which make a majority
+together with the sequencer. A few times per congestion window, a *poll* asks all.
 """
 
 from typing import Final
@@ -9,9 +9,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.core import Core
-from totemd.totem.ordering.state import Outgoing
 from totemd.totem.ordering.traffic import PACKETS_PER_WINDOW, WINDOW_BYTES_MAX
-from totemd.wire.groups import count_pieces
 from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, Submission
 
 WINDOW_PACKETS: Final = 512
@@ -95,18 +93,6 @@ def members_lag(core: Core, *, is_bulk: bool) -> bool:
     return core.now > flight.unconfirmed[0].sent_at + LATE_FACTOR * expected_s
 
 
-def may_order(core: Core, submission: Submission) -> bool:
-    """Return whether a submission fits, and its sender has got back no earlier one that is still unconfirmed.
-
-    A member delivers its message at once. So in a minority, a program that waits for each gets back only one.
-    """
-    flight = core.sequencing.flight
-    has_seen_unconfirmed = submission.seen > flight.confirmed and bool(flight.unconfirmed)
-    if has_seen_unconfirmed and submissions_need_confirmation(core):
-        return False
-    return fits(core, len(submission.payload))
-
-
 def note_submission(core: Core, submission: Submission, *, ends_burst: bool) -> int:
     """Like `note_packet`, for a member's packet."""
     needs_confirmation = submission.needs_confirmation and submissions_need_confirmation(core)
@@ -148,17 +134,6 @@ def _is_poll_due(core: Core, seq: int) -> bool:
     return PACKETS_PER_WINDOW * unpolled_packets >= _window_packets(core)
 
 
-def note_own(core: Core, outgoing: Outgoing) -> None:
-    """Note that this node's packet has been multicast with the number `aru`."""
-    if outgoing.goes_on or not outgoing.needs_confirmation or len(core.membership.memb) == 1:
-        return
-    flight = core.sequencing.flight
-    seq = core.ordering.aru
-    is_single = count_pieces(outgoing.payload) == 1
-    flight.note_own(seq, depends_on=flight.last_own if is_single else seq)
-    core.ordering.withhold(flight.first_withheld())
-
-
 def take_acknowledgements(core: Core) -> None:
     """End the rounds and the waits for confirmation that the members' reports or the token have completed."""
     flight = core.sequencing.flight
@@ -168,7 +143,6 @@ def take_acknowledgements(core: Core) -> None:
         core.traffic.window.note_round(poll.sent_at, core.now, poll.flight_bytes, flight.baseline_s, may_grow=True)
     reported = _reported_by_majority(core) if flight.unconfirmed else 0
     flight.confirm(max(stable, reported), core.now)
-    core.ordering.withhold(flight.first_withheld())
 
 
 def _reported_by_majority(core: Core) -> int:

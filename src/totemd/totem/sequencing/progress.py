@@ -127,20 +127,6 @@ def _ask(core: Core, retry: Retry, seq: int, *, asks_all: bool) -> None:
     if not retry.back_off(core.now, at_least_s):
         fallback.give_up(core)
         return
-    _request_reports(core, seq, asks_all=asks_all)
-
-
-def collect_confirmation(core: Core, seq: int) -> None:
-    """On a member, ask for the confirmation of message `seq`, because the sequencer has not."""
-    flight = core.sequencing.flight
-    if seq > flight.awaited:
-        flight.await_confirmation(seq, core.now)
-        _request_reports(core, seq, asks_all=False)
-        # Earlier reports may be enough.
-        pacing.take_acknowledgements(core)
-
-
-def _request_reports(core: Core, seq: int, *, asks_all: bool) -> None:
     for nodeid in core.membership.memb:
         is_behind = nodeid != core.me and core.sequencing.arus.get(nodeid, 0) < seq
         if is_behind and (asks_all or pacing.is_confirmer(core, nodeid, core.me)):
@@ -163,7 +149,7 @@ def set_timers(core: Core) -> None:
         state.gap_retry.stop()
 
     usual_s = max(state.flight.usual_s, late_s)
-    if state.is_active and _needed_by_majority(core):
+    if _needed_by_majority(core):
         state.confirmation_retry.expect(state.flight.confirmed, core.now, usual_s=usual_s)
     else:
         state.confirmation_retry.stop()

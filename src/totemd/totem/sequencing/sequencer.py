@@ -207,11 +207,11 @@ def _order_accepted(core: Core, clock_us: int, burst: list[bytes], *, own_follow
     term = core.sequencing.term
     previous_sender = 0
     is_contended = False
-    while term.accepted and pacing.may_order(core, term.accepted[0]):
+    while term.accepted and pacing.fits(core, len(term.accepted[0].payload)):
         submission = term.accepted.popleft()
         sender = submission.sender
         if term.accepted:
-            ends_burst = not pacing.may_order(core, term.accepted[0])
+            ends_burst = not pacing.fits(core, len(term.accepted[0].payload))
         else:
             ends_burst = not own_follow
         asks = pacing.note_submission(core, submission, ends_burst=ends_burst)
@@ -247,7 +247,6 @@ def _order_own(core: Core, clock_us: int, burst: list[bytes]) -> None:
         marks = clock_us | asks << ASKS_SHIFT
         guarantee = GUARANTEE_SAFE if outgoing.safe else GUARANTEE_AGREED
         burst.append(number_next(core, core.me, ordering.take_number(), guarantee, outgoing.payload, marks))
-        pacing.note_own(core, outgoing)
         core.stats.mcast_tx += 1
     if count == allowed:
         # No window is full, so no acknowledgement need come to start the next burst.

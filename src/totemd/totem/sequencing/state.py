@@ -35,9 +35,7 @@ CLEAN_DELIVERIES_MAX: Final = SPACING_MAX * CLEAN_DELIVERIES
 class Pending:
     """A submitted packet whose place in the order this node does not know yet."""
 
-    def __init__(
-        self, outgoing: Outgoing, submission: Submission, now: float, flight_bytes: int, depends_on: int
-    ) -> None:
+    def __init__(self, outgoing: Outgoing, submission: Submission, now: float, flight_bytes: int) -> None:
         self.outgoing = outgoing
         """What returns to the send queue if the term ends first."""
         self.submission = submission
@@ -49,8 +47,6 @@ class Pending:
         """Whether a refusal has made this node send it again."""
         self.flight_bytes = flight_bytes
         """The size of the pending submissions up to this one, when it was sent."""
-        self.depends_on = depends_on
-        """The message whose confirmation this node must collect before it delivers this one; 0 for none."""
 
 
 @record
@@ -79,8 +75,6 @@ class Term:
         """Their size on the network."""
         self.submitted = 0
         """The number of packets submitted, and so the next one's index."""
-        self.covered = 0
-        """The last message for whose confirmation the sequencer is known to ask."""
         self.own_stamp = 0
         """This node's next stamp must be higher."""
         self.lead_us = 0
@@ -223,6 +217,7 @@ class Sequencing:
         assert self.acknowledged <= aru, "a missing message was acknowledged"
         assert not (term.pending and self.submission_retry.is_stopped), "a lost submission would go unnoticed"
         assert term.sequencer == me or not self.flight.polls, "nobody collects the answers to a poll"
+        assert term.sequencer == me or not self.flight.unconfirmed, "a member waits for a confirmation"
         self.flight.check(aru)
 
     @property

@@ -10,7 +10,7 @@ from totemd.totem.core import Core
 from totemd.totem.ordering.congestion import PACKET_BYTES
 from totemd.totem.ordering.state import Outgoing
 from totemd.totem.ordering.traffic import payload_limit
-from totemd.totem.sequencing import fallback, pacing, progress
+from totemd.totem.sequencing import fallback
 from totemd.totem.sequencing.flight import MEMORY_S
 from totemd.totem.sequencing.state import BACKLOG_BYTES, PENDING_MAX, RANK_BITS, Pending
 from totemd.totem.sequencing.timers import US_PER_S
@@ -47,8 +47,7 @@ def has_room(core: Core) -> bool:
         # A message sent with the token beyond a gap shows that this term is over, and must not be overtaken.
         return False
     # A node that is cut off has to deliver whatever it has submitted.
-    is_unanswered = state.submission_retry.is_overdue or state.confirmation_retry.is_overdue
-    may_be_cut_off = is_unanswered or fallback.is_token_overdue(core)
+    may_be_cut_off = state.submission_retry.is_overdue or fallback.is_token_overdue(core)
     return not may_be_cut_off
 
 
@@ -73,8 +72,6 @@ def _submit(core: Core, outgoing: Outgoing, *, is_bulk: bool) -> None:
     term = core.sequencing.term
     assert term.is_ordered_by_another(core.me), "there is no sequencer to submit to"
     is_last_allowed = len(term.pending) + 1 == PENDING_MAX
-    previous = core.sequencing.flight.last_own if outgoing.needs_confirmation else 0
-    sequencer_confirms = previous <= term.covered or not pacing.submissions_need_confirmation(core)
     submission = Submission(
         sender=core.me,
         ring=core.membership.ring,
@@ -85,16 +82,13 @@ def _submit(core: Core, outgoing: Outgoing, *, is_bulk: bool) -> None:
         safe=outgoing.safe,
         has_backlog=is_bulk or is_last_allowed,
         payload=outgoing.payload,
-        seen=previous if sequencer_confirms else 0,
         needs_confirmation=outgoing.needs_confirmation,
     )
     term.submitted += 1
     term.pending_bytes += HEADERS_BYTES + len(outgoing.payload)
-    pending = Pending(outgoing, submission, core.now, term.pending_bytes, 0 if sequencer_confirms else previous)
+    pending = Pending(outgoing, submission, core.now, term.pending_bytes)
     term.pending.append(pending)
     _send(core, pending)
-    # The answers arrive together with the ordered packet, so they cost no hop.
-    progress.collect_confirmation(core, pending.depends_on)
 
 
 def _next_stamp(core: Core) -> int:
@@ -139,23 +133,11 @@ def confirm(core: Core, message: Mcast) -> None:
     pending = term.pending.popleft()
     term.pending_bytes -= HEADERS_BYTES + len(pending.outgoing.payload)
     term.refusals = 0
-    if pending.outgoing.needs_confirmation:
-        _note_own(core, pending, message.seq)
     term.lead_us -= term.lead_us // LEAD_DECAY
     _note_round(core, pending)
     core.ordering.note_ordered(pending.outgoing)
     core.stats.mcast_tx += 1
     _set_timer(core)
-
-
-def _note_own(core: Core, pending: Pending, seq: int) -> None:
-    """Make this node's next packet depend on the confirmation of this one."""
-    state = core.sequencing
-    state.term.covered = seq
-    state.flight.note_own(seq, pending.depends_on)
-    if not pacing.submissions_need_confirmation(core):
-        state.flight.confirm(seq, core.now)
-    core.ordering.withhold(state.flight.first_withheld())
 
 
 def _note_round(core: Core, pending: Pending) -> None:
@@ -227,7 +209,7 @@ def _with_stamp(old: Submission, stamp: int) -> Submission:
     # Unlike `replace`, this compiles to native code.
     return Submission(
         old.sender, old.ring, old.term, old.index, stamp, old.this_seqno, old.safe, old.has_backlog, old.payload,
-        old.seen, old.needs_confirmation,
+        old.needs_confirmation,
     )  # fmt: skip
 
 

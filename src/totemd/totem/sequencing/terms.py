@@ -36,10 +36,7 @@ def follow(core: Core) -> None:
             continue
         if message.guarantee == GUARANTEE_SAFE:
             state.safe_high = message.seq
-        asks = message.raw[ASKS_OFFSET]
-        if asks & ASKS_CONFIRMERS:
-            state.term.covered = message.seq
-        if asks & state.term.asks_mask:
+        if message.raw[ASKS_OFFSET] & state.term.asks_mask:
             state.asked_high = message.seq
         if message.sender == core.me:
             submitting.confirm(core, message)
@@ -51,12 +48,10 @@ def _begin_term(core: Core, appointment: Mcast) -> None:
     if sequencer not in core.membership.memb:
         sequencer = TOKEN
     submitting.take_back(core)
-    if state.term.is_ordered_by_another(core.me) and state.asked_high > state.acknowledged:
-        # The old sequencer still waits for the confirmation of its last burst.
-        progress.report(core, state.term.sequencer)
     state.term = Term(appointment.seq, sequencer, core.now)
     state.stability_retry.stop()
-    state.flight.forget_polls()
+    state.confirmation_retry.stop()
+    state.flight.end_term()
     state.wanted = True
     # The new sequencer has not seen the earlier acknowledgements.
     state.acknowledged = 0
