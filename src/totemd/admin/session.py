@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from totemd.admin.errors import EXIT_STATUSES, CommandError
 from totemd.client import blocking
 from totemd.client._blocking_connection import BlockingConnection, connected
+from totemd.client._umask import current_umask
 from totemd.client.api_tokens import ApiToken, authenticate, token_announce
 from totemd.client.errors import Incomplete, Refused, TotemdClientError
 from totemd.client.protocol import ClientProtocol
@@ -73,6 +74,11 @@ class Session(ExitStack):
         self._has_announced = False
         self._on_warning = on_warning
         self._name = "totemctl" if self.is_local else "totemctl web"
+
+    @property
+    def umask(self) -> int:
+        """The caller's umask. That of the web service says nothing about the holder of a token."""
+        return current_umask() if self.is_local else 0o022
 
     @cached_property
     def daemon(self) -> blocking.BlockingClient:

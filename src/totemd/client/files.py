@@ -25,6 +25,7 @@ from itertools import starmap
 from typing import Any, Final, Protocol, TypeVar
 
 from totemd.client import records
+from totemd.client._umask import with_umask
 from totemd.client.errors import ProtocolError, Rejected
 from totemd.client.protocol import ServerInfo
 from totemd.client.requests import Request
@@ -540,6 +541,8 @@ def change(
     - `if_versions` maps paths to the versions that they must have; 0 means that the path must not exist.
     - `if_held` is a lock or lease that must still be held, or its (name, token).
 
+    Without a `mode`, a new file gets 644 and a new directory 755, less this process's umask.
+
     Root may act as another user, with that user's permissions, by passing `caller=[user name, *group names]`.
     """
     if if_held is not None:
@@ -552,7 +555,7 @@ def change(
             f"an atomic file change may have at most {FILES_STEPS_MAX} steps, not {len(steps)}: "
             "split it into several smaller changes",
         )
-    sent = [dict(step) for step in steps]
+    sent = [with_umask(step) for step in steps]
     wanted = {"steps": sent, "timeout_s": timeout_s, "caller": list(caller) or None}
     return Request("files_change", wanted, _version)
 
@@ -572,7 +575,8 @@ def put(
     """Create or replace a file and return its new version.
 
     With `if_version`, write only if the file still has that version; 0 means that the file must not exist. `mode`
-    applies only to a new file. `if_versions` and `if_held` are further conditions, as for `change`.
+    applies only to a new file; its default is 644, less the umask. `if_versions` and `if_held` are further conditions,
+    as for `change`.
 
     With `lease`, which is a lease or a held lock, the file is removed when that is released or expires. A later `put`
     without `lease` keeps this binding.

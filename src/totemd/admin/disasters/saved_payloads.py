@@ -48,6 +48,6 @@ def restore_records(items: Iterable[Item], files: Files) -> None:
         if path in present or definition in present:
             continue
         if data := _lasting_part(item.read()):
-            files.make_directory(ROOT, may_exist=True)
-            files.make_directory(OWNERS, may_exist=True)
-            files.put(path, data, if_version=0)
+            files.make_directory(ROOT, may_exist=True, mode=0o755)
+            files.make_directory(OWNERS, may_exist=True, mode=0o755)
+            files.put(path, data, if_version=0, mode=0o644)

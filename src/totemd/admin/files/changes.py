@@ -53,7 +53,8 @@ def put_file(
     if secret:
         put["secret"] = True
     if mode is None:
-        return _apply(session, [{**put, "mode": default_mode}], path)
+        new_mode = (0o644 if default_mode is None else default_mode) & ~session.umask
+        return _apply(session, [{**put, "mode": new_mode & 0o700 if secret else new_mode}], path)
     try:
         # The mode in the put step applies only if the file is new.
         return _apply(session, [{**put, "mode": mode}, {"do": "rights", "path": path, "mode": mode}], path)
@@ -107,12 +108,15 @@ def make_directory(
     """Create directories. `existing` says what happens to one that exists: "update" gives it the mode and owner."""
     steps: list[dict[str, object]] = []
     changed, may_exist = False, existing != "refuse"
+    usual_mode = 0o755 & ~session.umask
+    new_mode = usual_mode if mode is None else mode
     for path in paths:
         if if_version:
             steps.append({"do": "check", "path": path, "if_version": if_version})
         if parents:
-            steps += [{"do": "directory", "path": one, "may_exist": True} for one in reversed(ancestors(path)[:-1])]
-        steps.append({"do": "directory", "path": path, "may_exist": may_exist and if_version != 0, "mode": mode})
+            above = reversed(ancestors(path)[:-1])
+            steps += [{"do": "directory", "path": one, "may_exist": True, "mode": usual_mode} for one in above]
+        steps.append({"do": "directory", "path": path, "may_exist": may_exist and if_version != 0, "mode": new_mode})
         if updates := bool(owner) or (existing == "update" and mode is not None):
             steps.append({"do": "rights", "path": path, "mode": mode, "owner": owner})
         changed = changed or updates or not (may_exist and kind_of(session.store, path))

@@ -11,7 +11,7 @@ from totemd.admin.errors import CommandError
 from totemd.admin.files.archives import cluster_hosts
 from totemd.admin.files.changes import FilePath
 from totemd.admin.files.origin import Origin, continue_above, origin_from_comment
-from totemd.admin.files.paths import kind_of, parent
+from totemd.admin.files.paths import kind_of, no_more_open, parent
 from totemd.admin.files.sources import Item, open_source, read_directory
 from totemd.admin.files.tree_upload import merge, path_of, refused_metadata, upload_tree, without_runtime_state
 from totemd.admin.files.uploading import TIMEOUT_S, Uploader
@@ -28,7 +28,7 @@ from totemd.admin.service_nodes import (
 from totemd.admin.session import Session
 from totemd.client import Files
 from totemd.errors import printable
-from totemd.files.core.entry import DIRECTORY, FILE, PRIVATE
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE
 from totemd.firewall.shared import ENABLED, RULESET, is_activation
 from totemd.firewall.shared import ROOT as FIREWALL
 from totemd.firewall.status import read_shared
@@ -54,14 +54,24 @@ class Upload:
 def upload_directory(session: Session, path: FilePath, source: Path, mode: int | None = None) -> Upload:
     """Copy the contents of a local directory into the shared directory `path`. `mode` applies to every file."""
     items = list(read_directory(source))
-    if mode is not None:
-        items = [replace(item, mode=mode) if item.kind == FILE else item for item in items]
     files = session.store
     uploader, kind = Uploader(files, Progress(session.progress)), kind_of(files, path)
     if kind not in ("", "directory"):
         raise CommandError(f"{printable(path)} is not a directory")
     # The store returns the path in normalized form.
     directory, is_atomic = files.stat(path if kind else parent(path)).path, False
+    present = {entry.path: entry.mode for entry in files.list(directory, whole=True)} if kind else {}
+    umask = session.umask
+
+    def mode_of(item: Item) -> int:
+        if item.kind == FILE and mode is not None:
+            return mode
+        if item.kind == LINK:
+            return item.mode
+        existing = present.get(path_of(directory, item.names))
+        return item.mode & ~umask if existing is None else no_more_open(item.mode, existing)
+
+    items = [replace(item, mode=mode_of(item)) for item in items]
     if kind:
         items, beside, advice = _spare_firewall(files, items) if directory == "/" else (items, [], "")
         items = _spare_web_access(session, without_runtime_state(items, directory), directory)

@@ -35,6 +35,17 @@ def below(directory: str, name: str) -> str:
     return f"{directory.rstrip('/')}/{name}"
 
 
+def no_more_open(mode: int, limit: int) -> int:
+    """Return `mode` without the access of the group and of others that `limit` denies them."""
+    for shift in (0, 3):
+        allowed = limit >> shift & 0o7
+        # Whoever may read a file can run a copy of it.
+        if allowed & 0o4:
+            allowed |= 0o1
+        mode &= ~((0o7 & ~allowed) << shift)
+    return mode
+
+
 def kind_of(files: Files, path: str) -> str:
     """Return the type of `path` in the replicated file system: "file", "directory", "link" (symbolic), or "" if
     missing.

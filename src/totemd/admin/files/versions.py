@@ -7,7 +7,7 @@ from typing import Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.files.changes import FilePath, Version, Written
-from totemd.admin.files.paths import ancestors, find, normalized
+from totemd.admin.files.paths import ancestors, find, no_more_open, normalized
 from totemd.admin.files.staging import is_staged
 from totemd.admin.operation import Declaration, Stale, operation
 from totemd.admin.session import Session
@@ -16,7 +16,7 @@ from totemd.client import files as requests
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.files.core.marked_groups import marked_group
-from totemd.record import record
+from totemd.record import record, replace
 
 DIFF_LINES_MAX: Final = 2000
 """The longest stretch between the first and the last difference that is compared. The time grows with its square."""
@@ -57,11 +57,16 @@ def file_at(
         if version is None or error.code not in ("not_found", "is_a_directory"):
             raise
     old = _old(files, path, version)
-    rights = old.mode, old.owner, old.group
+    rights = _mode_now(old, find(files, path)), old.owner, old.group
     data = files.old_content(old.path, old.version)
     return FileEntry(
         old.path, old.kind, old.version, old.size, *rights, old.mtime_ns, ident=0, data=data, secret=old.secret
     )
+
+
+def _mode_now(old: OldVersion, present: FileEntry | None) -> int:
+    """A file that was closed later may have had its password before that."""
+    return no_more_open(old.mode, present.mode) if present and present.kind == "file" else old.mode
 
 
 def _old(files: Files, path: str, version: int | None) -> OldVersion:
@@ -151,13 +156,19 @@ def _common(old: list[str], new: list[str]) -> int:
     )
 )
 def restore_file(session: Session, path: FilePath, version: Version, if_version: int | None = None) -> Written:
-    """Restore an earlier version of a file, with its owner, permissions and any deleted parent directories."""
+    """Restore an earlier version of a file, with its owner, permissions and any deleted parent directories.
+
+    An existing file does not become more open than it is.
+    """
     files, path = session.store, normalized(path)
     old = _old(files, path, version)
     if old.kind != "file":
         raise Refused("not_found", f"version {version} of {printable(path)} is not a regular file")
     if (entry := find(files, path)) and entry.lease:
         raise Refused("leased", f"{printable(path)} is now a leased file: try again when its lease has ended")
+    if (mode := _mode_now(old, entry)) != old.mode:
+        session.warn(f"{printable(path)} gets the mode {mode:o}, not {old.mode:o}: a restore does not open a file")
+        old = replace(old, mode=mode)
     steps: list[dict[str, object]] = []
     for above in reversed(ancestors(path)[:-1]):
         known = (_rights(one) for one in files.old_versions(above) if (one.path, one.kind) == (above, "directory"))

@@ -97,7 +97,7 @@ def set_device(
             *private_directory(FENCE_SECRETS),
             {"do": "put", "path": path, "data": data, "mode": 0o600},
             *definitions.approval(path, data),
-            *({"do": "directory", "path": top, "may_exist": True} for top in (ROOT, FENCE_DEVICES)),
+            *({"do": "directory", "path": top, "may_exist": True, "mode": 0o755} for top in (ROOT, FENCE_DEVICES)),
             {"do": "put", "path": f"{FENCE_DEVICES}/{nodeid}", "data": encode(device), "mode": 0o644},
         ]
     )

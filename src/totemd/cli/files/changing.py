@@ -1,6 +1,7 @@
 """The `totemctl files` commands that make changes."""
 
 import os
+import stat
 import sys
 from argparse import Namespace
 from pathlib import Path
@@ -26,17 +27,24 @@ def put(arguments: Namespace) -> int:
     if arguments.file in (None, "-"):
         with os.fdopen(os.dup(sys.stdin.fileno()), "rb") as given:
             data = _read_file(given)
+            local_mode = _redirected_mode(given)
     else:
         source = Path(arguments.file)
         with source.open("rb") as given:
             data = _read_file(given)
-        local_mode = source.stat().st_mode & (0o700 if arguments.secret else 0o777)
+        local_mode = source.stat().st_mode & 0o777
     with store_session(arguments) as session:
         done = changes.put_file(session, path, data, arguments.mode, arguments.if_version, local_mode, arguments.secret)
     version = done.version
     text = f"Wrote {printable(path)}: {len(data)} bytes, version {version}."
     print_result(arguments, text, path=path, size=len(data), version=version, changed=True)
     return 0
+
+
+def _redirected_mode(given: BinaryIO) -> int | None:
+    """Return the mode for a copy of standard input, if that is a file. A shell's here-document has no name."""
+    found = os.fstat(given.fileno())
+    return found.st_mode & 0o644 if stat.S_ISREG(found.st_mode) and found.st_nlink else None
 
 
 def _read_file(source: BinaryIO) -> bytes:

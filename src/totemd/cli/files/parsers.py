@@ -214,8 +214,9 @@ def _add_changes(commands: Commands) -> None:
         "Write a shared file from a local file or standard input. The write is atomic. When the command succeeds,\n"
         "all nodes have the new content, except those that are offline, cut off, stalled or catching up.",
         f"""\
-With -r, FILE names a local directory, whose contents are copied into the shared directory PATH. Modes and times are
-preserved, and so are owners if you are root. --mode then applies to every file, but not to directories.
+With -r, FILE names a local directory, whose contents are copied into the shared directory PATH. Times are
+preserved, and so are owners if you are root. New entries get their local modes less the umask, and existing ones do
+not become more open. --mode then applies to every file, but not to directories.
 
 A new shared directory appears atomically. An existing one is updated in several steps, and keeps its other entries.
 
@@ -236,7 +237,7 @@ examples:
         "--mode",
         metavar="MODE",
         type=_mode,
-        help="octal permissions, such as 640 (default for a new file: the local file's, or 644 for standard input)",
+        help="octal permissions, such as 640 (default for a new file: the local file's or 644, less the umask)",
     )
     add_path(put)
     put.set_defaults(reads="file")
@@ -255,7 +256,9 @@ examples:
     mkdir.add_argument(
         "-p", "--parents", action="store_true", help="create missing parents; no error if a directory exists"
     )
-    mkdir.add_argument("--mode", metavar="MODE", type=_mode, help="octal mode, such as 700 (default: 755)")
+    mkdir.add_argument(
+        "--mode", metavar="MODE", type=_mode, help="octal mode, such as 700 (default: 755, less the umask)"
+    )
     mkdir.add_argument("paths", metavar="PATH", nargs="+", type=shared_path, help="absolute path in the shared files")
     chmod = commands.add("chmod", "cli.files.changing:chmod", "change the mode, owner or group of a file", epilog=EXIT)
     chmod.add_argument("--owner", metavar="USER", help="the new owner (requires root)")

@@ -4,34 +4,36 @@ import os
 import stat
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from totemd.admin.files.paths import parent, unreadable_directories
+from totemd.admin.files.paths import no_more_open, parent, unreadable_directories
 from totemd.client import FileEntry, Files
 from totemd.errors import printable
-from totemd.files.core.entry import PRIVATE, split
+from totemd.files.core.entry import split
+from totemd.files.core.secrecy import is_confidential
 from totemd.host.paths import path_exists, path_is_file, path_is_symlink
 from totemd.presentation.terminal.command import CommandError
 
 
 def local_mode(entry: FileEntry) -> int:
-    """Return the permission bits for a downloaded copy of a shared file. Files from /private become owner-only."""
-    # In the shared files, /private protects a secret whatever the file's own mode is. A local copy lacks that
-    # protection.
-    return entry.mode & stat.S_IRWXU if split(entry.path)[:1] == (PRIVATE,) else entry.mode
+    """Return the permission bits for a downloaded copy of a shared file. The umask still applies."""
+    # The store protects these whatever their own mode is. A local copy lacks that protection.
+    return entry.mode & stat.S_IRWXU if is_confidential(entry.path, entry.secret) else entry.mode
 
 
 @contextmanager
 def replacing(target: Path, mode: int) -> Iterator[int]:
     """Yield a file descriptor whose content replaces `target` atomically if the block succeeds.
 
-    On failure `target` is unchanged. May raise OSError.
+    An existing file does not become more open. On failure `target` is unchanged. May raise OSError.
     """
     if path_exists(target) and not path_is_file(target):
         # A pipe or device cannot be replaced, so write to it directly.
         yield os.open(target, os.O_WRONLY)
         return
+    with suppress(FileNotFoundError):
+        mode = no_more_open(mode, target.stat().st_mode)
     temporary = target.with_name(f".{target.name[:100]}.{os.urandom(4).hex()}")
     try:
         yield os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)

@@ -215,12 +215,12 @@ class Access:
             check_writable(view, writes, despite_maintenance=despite_maintenance)
             self.review(view, writes)
             steps: list[dict[str, object]] = [
-                {"do": "directory", "path": one, "may_exist": True} for one in _DIRECTORIES
+                {"do": "directory", "path": one, "may_exist": True, "mode": 0o755} for one in _DIRECTORIES
             ]
             # Every operation rewrites the policy, so two that were decided at the same time conflict.
             for path, document in {POLICY: snapshot.policy, **writes}.items():
                 step: dict[str, object] = (
-                    {"do": "remove"} if document is None else {"do": "put", "data": encode(document)}
+                    {"do": "remove"} if document is None else {"do": "put", "data": encode(document), "mode": 0o644}
                 )
                 steps.append({**step, "path": path, "if_version": snapshot.versions.get(path, 0)})
             try:
