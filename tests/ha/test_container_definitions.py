@@ -130,3 +130,19 @@ def test_a_removal_that_fails_at_first_is_repeated(podman, tmp_path):
 
 def test_the_unit_removes_no_container_without_that_check():
     assert "podman rm" not in (Path(__file__).parents[2] / "packaging/systemd/ha-podman@.service").read_text()
+
+
+def test_a_refusal_does_not_quote_the_value():
+    with pytest.raises(OperatorError, match="--health-cmd is not allowed"):
+        containers.podman_command("web", "--health-cmd='mysql -pexample'\nnginx")
+
+
+@pytest.mark.parametrize(("kind", "option"), [("nspawn", "--setenv"), ("podman", "--env")])
+def test_passwords_are_inherited_instead_of_being_arguments(kind, option):
+    passwords = {"DB_PASSWORD": "a=b", "DATABASE": "postgres://app:example@db/"}
+    lines = [f"{option}={name}={value}" for name, value in (passwords | {"PATH": "/opt"}).items()]
+    command = containers.COMMANDS[kind]("web", "\n".join(["--directory=/a", *lines, "run"]))
+    words, inherited = containers.without_passwords(command)
+    assert inherited == passwords
+    expected = [f"{option}={rest}" for rest in (*passwords, "PATH=/opt")]
+    assert [word for word in words if word.startswith(option)] == expected

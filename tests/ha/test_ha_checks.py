@@ -67,7 +67,7 @@ async def serve(nursery, reply, tls=None):
 async def test_an_http_check_reads_the_status(nursery, tls, scheme, reply, cause):
     port, requests = await serve(nursery, reply, tls if scheme == "https" else None)
     url = f"{scheme}://127.0.0.1:{port}/up?a=1"
-    assert await check(url) == (cause and f"the check of {url} failed: {cause}")
+    assert await check(url) == (cause and f"the check of {url.replace('a=1', '<hidden>')} failed: {cause}")
     assert requests[0].startswith(b"GET /up?a=1 HTTP/1.1\r\nHost: 127.0.0.1:")
 
 
@@ -193,3 +193,13 @@ async def test_a_check_that_cannot_be_tried_is_excused_for_a_time(nursery, autoj
     await trio.sleep(shortage_s - 1)
     assert bool(health.failure) == (shortage_s > monitor.UNCHECKED_S)
     assert follower.result == checks.NOT_TRIED
+
+
+async def test_neither_the_process_list_nor_the_failure_shows_a_password():
+    result = await check(command="PASSWORD=example-7c1e; cat /proc/$$/cmdline; env; exit 1")
+    assert "/bin/sh" in result.output
+    assert "example-7c1e" not in result.output
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{unused.getsockname()[1]}/up"
+        assert (await check(f"{url}?token=example-7c1e")).startswith(f"the check of {url}?<hidden> failed")

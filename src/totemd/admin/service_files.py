@@ -16,6 +16,7 @@ from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.renaming import Renaming
 from totemd.ha.admin.requests import find_service, summary
+from totemd.ha.core.model.public import WITHHELD, has_withheld
 from totemd.ha.core.model.warning_kinds import NO_GUARD, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse_all
 from totemd.ha.service_file.writing import export
@@ -81,6 +82,8 @@ def export_services(
             # --prune would remove a service that the file silently lacked.
             raise CommandError(f"nothing was exported, because {summary(service)}", "invalid")
         definitions[exported] = view.snapshot.definitions[exported]
+    if any(map(has_withheld, definitions.values())):
+        session.warn(f"the file cannot be applied, because checks are shown as {WITHHELD}: export it as root")
     return ExportedServices(export(definitions, node_names(view), is_excerpt=name is not None))
 
 

@@ -10,6 +10,7 @@ from typing import Final
 from totemd.record import record
 
 SERVICES: Final = "/totemd-services"
+DEFINITIONS: Final = f"{SERVICES}/definitions"
 OWNERS: Final = f"{SERVICES}/owners"
 NODES: Final = f"{SERVICES}/nodes"
 FENCE_DEVICES: Final = f"{SERVICES}/fence-devices"
@@ -91,7 +92,7 @@ _MIB: Final = 1024 * 1024
 ROOMS: Final = (
     Room(SERVICES, 16 * _MIB, 4096),
     Room(f"{SERVICES}/policy", _MIB, 1),
-    Room(f"{SERVICES}/definitions", 96 * _MIB, 2048),
+    Room(DEFINITIONS, 96 * _MIB, 2048),
     Room(OWNERS, 32 * _MIB, 2048),
     Room(NODES, 64 * _MIB, 4096),
     Room(f"{NODES}/logs", 16 * _MIB, 4096),
@@ -120,6 +121,14 @@ RUN_RECORD_BYTES: Final = {".run": 64, ".note": 68 * 1024}
 def is_run_record(name: str, size: int) -> bool:
     """Return whether a file of this name and size counts for RUNS if it lies directly in GUESTS."""
     return size <= RUN_RECORD_BYTES.get(name[name.rfind(".") :], -1)
+
+
+_CLOSED: Final = tuple(f"{top}/" for top in (DEFINITIONS, GUESTS, AGENTS))
+
+
+def is_closed(path: str) -> bool:
+    """Return whether a file at `path` may hold passwords, so that its mode cannot open it to other users ([FIL-48])."""
+    return path.startswith(_CLOSED)
 
 
 def is_closed_to_tokens(path: str, *, or_below: bool = False) -> bool:

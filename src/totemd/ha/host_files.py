@@ -87,13 +87,16 @@ def active_services() -> list[str]:
     return [path.stem for path in RUN.iterdir() if path.suffix == ".resources"] if path_exists(RUN) else []
 
 
-def update(path: Path, text: str, *, durably: bool = False, executable: bool = False) -> bool:
+def update(path: Path, text: str, *, durably: bool = False, executable: bool = False, private: bool = False) -> bool:
     """Replace a file atomically unless it already contains `text`. Return whether it has changed."""
     with suppress(FileNotFoundError):
         if path.read_text(errors="replace") == text:
             return False
     path.parent.mkdir(exist_ok=True)
     new = path.with_name(f".{path.name}.new")
+    if private:
+        new.unlink(missing_ok=True)
+        new.touch(0o600)
     new.write_text(text)
     if executable:
         new.chmod(0o755)

@@ -12,7 +12,7 @@ from totemd.client.errors import CannotConnect, NotCurrent, Refused, TotemdClien
 from totemd.client.files import FileEntry, entries, lock_list
 from totemd.files.core.rights import SEARCH, WRITE, may
 from totemd.files.core.tree import Rights
-from totemd.files.reserved import is_closed_to_tokens
+from totemd.files.reserved import is_closed, is_closed_to_tokens
 from totemd.files.store.admission import TOKEN_CALLERS
 from totemd.host.container_advice import suited
 from totemd.web.callers import ANONYMOUS, CLIENT_NAME, Caller, store_as
@@ -111,6 +111,8 @@ async def _is_world_readable(store: AsyncFiles, path: str, stale: bool) -> bool:
     names = [name for name in path.split("/") if name]
     for count in range(1, len(names) + 1):
         entry = await store.stat(f"/{'/'.join(names[:count])}", stale=stale)
+        if entry.kind == "file" and is_closed(entry.path):
+            return False
         if not entry.mode & (S_IROTH if count == len(names) else S_IXOTH):
             return False
     return True

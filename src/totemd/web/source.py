@@ -21,8 +21,9 @@ from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
 from totemd.diagnosis.store_startup import connection_fault
 from totemd.elapsed import ClockSteps
-from totemd.ha.status import Overview
-from totemd.record import record
+from totemd.ha.core.model.public import public_definition
+from totemd.ha.status import Overview, ServiceStatus
+from totemd.record import record, replace
 from totemd.web.charts import INTERVAL_S, Samples
 
 T = TypeVar("T")
@@ -69,7 +70,14 @@ class ClusterSnapshot:
     def services(self) -> Overview:
         """The state of the highly available services; empty if there are none, or if they could not be read."""
         found = None if self.measured is None else self.measured.services
-        return found or Overview((), False, (), {})
+        if found is None:
+            return Overview((), False, (), {})
+        # All sessions share this. The store withholds nothing from a web service that runs as its own user.
+        return replace(found, services=tuple(map(_public, found.services)))
+
+
+def _public(service: ServiceStatus) -> ServiceStatus:
+    return replace(service, definition=service.definition and public_definition(service.definition))
 
 
 class QueryCache(Generic[T]):

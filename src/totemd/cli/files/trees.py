@@ -12,6 +12,7 @@ from totemd.client import FileEntry, Files
 from totemd.errors import printable
 from totemd.files.core.entry import split
 from totemd.files.core.secrecy import is_confidential
+from totemd.files.reserved import is_closed
 from totemd.host.paths import path_exists, path_is_file, path_is_symlink
 from totemd.presentation.terminal.command import CommandError
 
@@ -19,7 +20,8 @@ from totemd.presentation.terminal.command import CommandError
 def local_mode(entry: FileEntry) -> int:
     """Return the permission bits for a downloaded copy of a shared file. The umask still applies."""
     # The store protects these whatever their own mode is. A local copy lacks that protection.
-    return entry.mode & stat.S_IRWXU if is_confidential(entry.path, entry.secret) else entry.mode
+    is_protected = is_confidential(entry.path, entry.secret) or is_closed(entry.path)
+    return entry.mode & stat.S_IRWXU if is_protected else entry.mode
 
 
 @contextmanager

@@ -17,10 +17,11 @@ from totemd.files.store.audit import Edit
 from totemd.ids import NodeId
 from totemd.record import record
 
+ONCALL_GROUP: Final = "totemd-oncall"
 TOKEN_CALLERS: Final = {
     "viewer": Caller("totemd-viewer", ("totemd-viewer",)),
     "operator": Caller("totemd-operator", ("totemd-operator", "totemd-viewer")),
-    "oncall": Caller("totemd-operator", ("totemd-operator", "totemd-viewer", "totemd-oncall")),
+    "oncall": Caller("totemd-operator", ("totemd-operator", "totemd-viewer", ONCALL_GROUP)),
     "admin": ROOT_CALLER,
 }
 """The user as whom each role of API tokens accesses files."""
@@ -61,6 +62,8 @@ class Hooks:
     only_steers: Callable[[Tree, Sequence[Step]], bool]
     """Returns whether a change only restarts or moves services, or drains nodes."""
     edits: Edits
+    public: Callable[[bytes], bytes]
+    """Returns what every user may know of a service's definition."""
 
 
 @record

@@ -19,6 +19,7 @@ import trio
 
 from totemd.ha.core.local.check_times import IoCounters
 from totemd.ha.core.model.definitions import Supervision
+from totemd.ha.core.model.public import public_url
 from totemd.ha.runner import cgroups
 from totemd.host.processes import EXAMINED_MAX, cgroup_processes
 from totemd.host.shortage.failures import SHORTAGES
@@ -65,6 +66,9 @@ _IO_READERS: Final = trio.CapacityLimiter(2)
 _INHERITED: Final = ("PATH", "LANG")
 # The command must not inherit the runner's protection from the OOM killer, or its priority.
 _LAUNCHER: Final = '{ echo 0 >/proc/self/oom_score_adj; } 2>/dev/null; exec nice -n "$1" /bin/sh -c -- "$2"'
+# All users can read a process's arguments, but not its environment.
+_VARIABLE: Final = "TOTEMD_COMMAND"
+_EVALUATOR: Final = f'eval "unset {_VARIABLE}; ${_VARIABLE}"'
 
 
 async def check(url: str, supervision: Supervision, environment: Mapping[str, str]) -> str:
@@ -73,7 +77,7 @@ async def check(url: str, supervision: Supervision, environment: Mapping[str, st
     All users can read the message, so it contains neither the command nor its output.
     """
     if url and (cause := await _check_url(url, supervision.check_timeout_s)):
-        return cause if isinstance(cause, NoVerdict) else f"the check of {url} failed: {cause}"
+        return cause if isinstance(cause, NoVerdict) else f"the check of {public_url(url)} failed: {cause}"
     if not supervision.check_command:
         return ""
     output = bytearray()
@@ -218,17 +222,18 @@ async def run_command(
     on_output: Callable[[], object] = lambda: None,
 ) -> int | None:
     """Return a command's exit status, or None after the timeout. Its process group is killed in any case."""
+    inherited = {name: os.environ[name] for name in _INHERITED if name in os.environ}
     reader, writer = os.pipe()
     with open(reader, "rb", buffering=0), open(writer, "wb", buffering=0):
         os.set_blocking(reader, False)
         launch = partial(
             subprocess.Popen,
-            ["/bin/sh", "-c", _LAUNCHER, "sh", str(max(0, -os.nice(0))), command],
+            ["/bin/sh", "-c", _LAUNCHER, "sh", str(max(0, -os.nice(0))), _EVALUATOR],
             stdin=subprocess.DEVNULL,
             stdout=writer,
             stderr=writer,
             cwd="/",
-            env={**{name: os.environ[name] for name in _INHERITED if name in os.environ}, **environment},
+            env={**inherited, **environment, _VARIABLE: command},
             start_new_session=True,
         )
         process = await _launch(launch)

@@ -17,7 +17,7 @@ _NO_CHAIN: Final = re.compile(r"[;(#\n]|[|>]\||(?<![&<>])&(?!&)")
 _PROGRAM: Final = re.compile(r"\s*([\w./+-]+)(?:\s|$)")
 # A builtin ends the search: `cd`, `.` or `test` may decide what the later names mean, or whether they matter.
 _SCRIPT: Final = f"""
-/bin/sh -n -c -- "$1" || exit
+printf %s "$1" | /bin/sh -n || exit
 shift
 for name; do
     case $name in */*) path=$name ;; *) path=$(command -v -- "$name") || exit {NOT_FOUND} ;; esac

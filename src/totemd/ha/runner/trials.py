@@ -9,6 +9,7 @@ import trio
 
 from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervision
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.core.model.public import public_url
 from totemd.ha.runner.checks import CommandFailure, NoVerdict, check
 from totemd.ha.runner.command_lookup import NOT_EXECUTABLE, NOT_FOUND, SYNTAX_ERROR, look_up
 from totemd.ids import NodeId
@@ -139,7 +140,7 @@ async def _addresses(url: str) -> list[str] | None:
 
 async def _unknown_host(url: str) -> str:
     is_unknown = url and await _addresses(url) == []
-    return f"the host of {url} cannot be resolved" if is_unknown else ""
+    return f"the host of {public_url(url)} cannot be resolved" if is_unknown else ""
 
 
 async def _asks_itself(definition: Definition) -> str:

@@ -19,12 +19,15 @@ from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import Writers, reserved_for
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS, LOGS, OWNERS, POLICY, ROOT
+from totemd.ha.core.model.public import WITHHELD, has_withheld
 from totemd.ha.store import put_back
 from totemd.ownership.rules import RESERVED, OwnerRecord
 from totemd.record import replace
 
 _ROOT: Final = split(ROOT)
+_DEFINITIONS: Final = split(DEFINITIONS)
 _LIVE: Final = reserved_for(Writers.RUNNERS)
 _NO_CHANGE: Final = MakeDirectory("/", may_exist=True)
 
@@ -52,6 +55,7 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_chec
                     corrections.extend(put_back.corrections(state.tree, state.version, places[0], places[1], written))
                 rests_on_services |= isinstance(step, Put | Rename)
         if isinstance(step, Put):
+            _check_complete(places[0], step.data)
             written[places[0]] = step.data
         admitted.append(_for_token(state.tree, step) if is_token else step)
         admitted.extend(corrections)
@@ -60,6 +64,18 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_chec
         policy = state.tree.find(POLICY)
         admitted.insert(0, CheckVersion(POLICY, policy.version if policy else 0))
     return tuple(admitted)
+
+
+def _check_complete(place: Names, data: bytes) -> None:
+    """An export or a backup by another user than root would replace a working check by one that fails."""
+    if place[:-1] != _DEFINITIONS or WITHHELD.encode() not in data:
+        return
+    if (definition := put_back.decoded(Definition, data)) and has_withheld(definition):
+        raise FileError(
+            "invalid",
+            f"the check of {place[-1]} has {WITHHELD} in place of its command or query, because this copy was read "
+            "without root's rights: write the check out, or use a copy that root has made",
+        )
 
 
 def _names(state: State, target: str | int) -> Names:

@@ -14,7 +14,8 @@ from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
 from totemd.files.core.secrecy import Secrecy, is_secret
 from totemd.files.core.space import used_below
-from totemd.files.reserved import MOUNT_ROLE
+from totemd.files.reserved import DEFINITIONS, MOUNT_ROLE, is_closed
+from totemd.files.store.admission import ONCALL_GROUP
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
 from totemd.files.store.reads.usage import usage_below
@@ -31,6 +32,7 @@ from totemd.files.store.requests import (
 )
 from totemd.files.usage import DirectoryUsage
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, shown
+from totemd.record import replace
 
 
 class ReadRequests(Handler):
@@ -54,9 +56,23 @@ class ReadRequests(Handler):
     def _path(self, entry: Entry) -> str:
         return self._store.view.tree.path_of(entry)
 
+    def _as_seen(self, entry: Entry, path: str) -> Entry:
+        """Return an entry with the mode and the content that it has for this client ([FIL-48])."""
+        if entry.kind != FILE or not is_closed(path):
+            return entry
+        # The mount is root here, and checks its own users against the mode.
+        is_mount = self._hello.role == MOUNT_ROLE
+        if self._caller.is_root and not is_mount:
+            return entry
+        if is_mount or not path.startswith(f"{DEFINITIONS}/"):
+            return replace(entry, mode=entry.mode & ~0o055)
+        # The state of a service cannot be told without its definition. To restart or move it, a token writes that back.
+        may_steer = self._token is not None and ONCALL_GROUP in self._caller.groups
+        return replace(entry, mode=entry.mode | 0o044, data=entry.data if may_steer else self._hooks.public(entry.data))
+
     def _entry_map(self, entry: Entry, path: str) -> dict[str, object]:
         view = self._store.view
-        found = entry_map(entry, path, view.lease_of(entry), is_secret(view.tree, entry))
+        found = entry_map(self._as_seen(entry, path), path, view.lease_of(entry), is_secret(view.tree, entry))
         found["ctime_ns"] = self._store.disk.loaded.ctimes.of(entry)
         return found
 
@@ -107,11 +123,12 @@ class ReadRequests(Handler):
             raise FileError("is_a_directory", f"{path} is a directory")
         if entry.kind == LINK:
             raise _link_error(entry, path)
-        check(self._caller, self._store.view.tree, entry, READ)
+        seen = self._as_seen(entry, path)
+        check(self._caller, self._store.view.tree, seen, READ)
         found = self._entry_map(entry, path)
         if "secret" in found:
             self._hand_out_secret(entry.data, entry.ident, entry.owner)
-        found["data"] = entry.data
+        found["data"] = seen.data
         return found
 
     def list(self, given: Arguments, ident: int) -> Answer:
@@ -188,10 +205,11 @@ class ReadRequests(Handler):
         path = self._path(top)
         if top.kind == LINK:
             raise _link_error(top, path)
-        check(caller, view.tree, top, READ | SEARCH if top.kind == DIRECTORY else READ)
+        check(caller, view.tree, self._as_seen(top, path), READ | SEARCH if top.kind == DIRECTORY else READ)
         if top.kind == FILE and is_secret(view.tree, top):
             self._hand_out_secret(top.data, top.ident, top.owner)
-        rows = subtree_rows(view, ctimes, caller, top, path, self._store.copies if self._may_read_secrets else None)
+        copies = self._store.copies if self._may_read_secrets else None
+        rows = subtree_rows(view, ctimes, caller, top, path, self._as_seen, copies)
         return subtrees.first_page(owner, view.version, rows, is_limited=not caller.is_root)
 
     def copy(self, given: Arguments, ident: int) -> Answer:

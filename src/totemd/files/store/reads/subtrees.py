@@ -1,6 +1,7 @@
 """Reads a subtree with its contents at one version, and keeps what does not fit in one reply."""
 
 import time
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, Entry
@@ -28,7 +29,13 @@ Owner: TypeAlias = tuple[str, int]
 
 
 def subtree_rows(
-    view: CommittedView, ctimes: ChangeTimes, caller: Caller, top: Entry, path: str, copies: Copies | None = None
+    view: CommittedView,
+    ctimes: ChangeTimes,
+    caller: Caller,
+    top: Entry,
+    path: str,
+    as_seen: Callable[[Entry, str], Entry],
+    copies: Copies | None = None,
 ) -> list[Row]:
     """Return `top` and what the caller may see below it, parents first. Without `copies`, omit secret files."""
     rows: list[Row] = []
@@ -41,6 +48,7 @@ def subtree_rows(
             if copies is None:
                 continue
             copies.served(entry.data, entry.ident, entry.owner)
+        entry = as_seen(entry, place)
         data = entry.data if entry.kind == FILE and (is_root or may(caller, entry, READ)) else None
         kind = "file" if entry.kind == FILE else "link" if entry.kind == LINK else "directory"
         fields: list[object] = [

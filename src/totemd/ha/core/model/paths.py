@@ -6,7 +6,7 @@ from totemd.files import reserved
 from totemd.ids import NodeId
 
 ROOT: Final = reserved.SERVICES
-DEFINITIONS: Final = f"{ROOT}/definitions"
+DEFINITIONS: Final = reserved.DEFINITIONS
 OWNERS: Final = reserved.OWNERS
 NODES: Final = reserved.NODES
 FENCE_DEVICES: Final = reserved.FENCE_DEVICES

@@ -126,7 +126,8 @@ class Presence:
         stored = asdict(self._resources) | {"footprint": current._asdict()}
         stored["escaped"] = [(unit, *one) for unit, found in self.group.escaped.items() for one in found.items()]
         stored["needing_fencing"] = [asdict(unit) for unit in self.units if reasons_of(unit)]
-        update(self.files.resources, json.dumps(stored))
+        # The URL of the check may have a token.
+        update(self.files.resources, json.dumps(stored), private=True)
         self.recorded = current
 
     def move_deadline(self, deadline: float) -> bool:

@@ -8,7 +8,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
 
-from totemd.errors import OperatorError, printable
+from totemd.errors import OperatorError
+from totemd.ha.agents.masking import embedded_passwords, is_password
 from totemd.ha.runner.guests import definition
 from totemd.host.paths import path_exists
 
@@ -18,6 +19,9 @@ _NO_SUCH_CONTAINER: Final = 1
 _MACHINE_LENGTH_MAX: Final = 12
 """With a longer name, nspawn shortens the names of the host's interfaces in a way that depends on its version."""
 _OPTION: Final = re.compile(r"--([a-z][a-z0-9-]*)(?:=(.*))?", re.DOTALL)
+_VARIABLE: Final = re.compile(r"(--(?:set)?env=(\w+))=(.*)", re.DOTALL | re.ASCII)
+_INHERITS_SINCE: Final = 250
+"""The first version of systemd whose nspawn takes a variable without a value from its own environment."""
 
 _PRESET: Final = "the unit sets it"
 _ESCAPES: Final = "the container would run outside its unit"
@@ -60,7 +64,8 @@ def _parse(
         elif len(words) > 1 or not (match := _OPTION.fullmatch(words[0])):
             raise OperatorError(f"{where}: write one option on each line, as --name or --name=value")
         elif reason := refusal(match[1], match[2] or ""):
-            raise OperatorError(f"{where}: {printable(words[0][:80])} is not allowed, because {reason}")
+            # All users can read the message, and the value may have a password.
+            raise OperatorError(f"{where}: this use of --{match[1][:80]} is not allowed, because {reason}")
         else:
             options.append(words[0])
             keys.add(match[1])
@@ -125,7 +130,32 @@ def start(kind: str, name: str) -> NoReturn:
     definition.require_service(kind, name)
     command = COMMANDS[kind](name, definition.read(kind, name))
     clean_up(kind, name)
+    hidden, passwords = without_passwords(command)
+    if passwords and (kind == "podman" or _nspawn_version() >= _INHERITS_SINCE):
+        command = hidden
+        os.environ.update(passwords)
     os.execvp(command[0], command)
+
+
+def without_passwords(command: list[str]) -> tuple[list[str], dict[str, str]]:
+    """Return a command that inherits the container's passwords, and those variables. All users can read arguments.
+
+    Other variables stay, because one such as PATH or LD_PRELOAD would also act on the engine.
+    """
+    words = list(command)
+    passwords = {}
+    for index, word in enumerate(command[: command.index("--")]):
+        if found := _VARIABLE.fullmatch(word):
+            option, name, value = found.groups()
+            if (is_password(name) or embedded_passwords(value)) and not name.lower().endswith("_proxy"):
+                words[index] = option
+                passwords[name] = value
+    return words, passwords
+
+
+def _nspawn_version() -> int:
+    found = re.search(rb"\d+", _run("systemd-nspawn", "--version").stdout)
+    return int(found[0]) if found else 0
 
 
 def clean_up(kind: str, name: str) -> None:

@@ -1,0 +1,97 @@
+"""FIL-48: the passwords in definitions reach no other user, whatever modes are stored."""
+
+from contextlib import suppress
+
+import pytest
+
+from lonely_files import LonelyFiles
+from totemd.client import open_files
+from totemd.client.api_tokens import authenticate
+from totemd.client.errors import Refused
+from totemd.documents import decode, encode
+from totemd.files.core.rights import Caller
+from totemd.files.mount.calls import StoreCalls
+from totemd.files.mount.entries import Entries
+from totemd.files.store import server
+from totemd.ha.core.model.definitions import Definition, Resources, Supervision
+from totemd.ha.core.model.paths import DEFINITIONS, ROOT
+from totemd.ha.core.model.public import public_definition
+
+pytestmark = pytest.mark.realtime
+
+PASSWORD = "example-7c1e"
+WEB = Definition(
+    Resources(("web.service",), check=f"http://192.0.2.1/up?token={PASSWORD}"),
+    supervision=Supervision(f"PGPASSWORD={PASSWORD} psql"),
+)
+FILES = {
+    f"{DEFINITIONS}/web": encode(WEB),
+    f"{DEFINITIONS}/db": encode(Definition(Resources(("db.service",)), follow=f"http://localhost/?{PASSWORD}")),
+    f"{DEFINITIONS}/broken": encode(WEB)[:-5],
+    "/guests/app.podman": f"--env=PASSWORD={PASSWORD}\napp".encode(),
+    "/agents/db.ocf": f"options={PASSWORD}".encode(),
+}
+
+
+@pytest.fixture
+def lonely(tmp_path):
+    with LonelyFiles(tmp_path, sealed=True) as lonely, open_files(lonely.socket) as files:
+        lonely.daemon.on("history_note", {})
+        for directory in (ROOT, DEFINITIONS, "/guests", "/agents"):
+            files.make_directory(directory, mode=0o755)
+        for path, data in FILES.items():
+            files.put(path, data, mode=0o644)
+        yield lonely
+
+
+def client_of(who, lonely, monkeypatch):
+    if who == "nobody":
+        monkeypatch.setattr(server, "caller_with", lambda *_: Caller("nobody", ("nogroup",)))
+        monkeypatch.setattr(server, "is_privileged", lambda _: False)
+        return open_files(lonely.socket)
+    token = {"name": "ci", "role": who, "state": "valid", "created": 1, "expires": None, "session": False}
+    lonely.daemon.on("authenticate", token)
+    files = open_files(lonely.socket)
+    files.call(authenticate("x"))
+    return files
+
+
+def revealed(files):
+    """Return the paths whose password some request gives away."""
+    entries = list(files.read_tree("/").entries)
+    for entry in files.list("/", whole=True):
+        with suppress(Refused):
+            entries.append(files.get(entry.path))
+        with suppress(Refused):
+            entries.append(files.get(entry.ident))
+        with suppress(Refused):
+            entries += files.read_tree(entry.path).entries
+    return {entry.path for entry in entries if PASSWORD.encode() in (entry.data or b"")}
+
+
+@pytest.mark.parametrize("who", ["nobody", "viewer", "operator"])
+def test_other_users_get_only_the_public_form(lonely, monkeypatch, who):
+    with open_files(lonely.socket) as files:
+        stored = decode(Definition, files.get(f"{DEFINITIONS}/web").data)
+    with client_of(who, lonely, monkeypatch) as files:
+        assert revealed(files) == set()
+        assert decode(Definition, files.get(f"{DEFINITIONS}/web").data) == public_definition(stored)
+
+
+@pytest.mark.parametrize(("role", "top"), [("oncall", DEFINITIONS), ("admin", "/")])
+def test_tokens_read_what_they_must_write_back(lonely, monkeypatch, role, top):
+    with client_of(role, lonely, monkeypatch) as files:
+        assert revealed(files) == {path for path in FILES if path.startswith(top)}
+
+
+def test_the_mount_gets_the_contents_with_modes_that_keep_other_users_out(lonely):
+    entries = Entries(StoreCalls(str(lonely.socket)))
+    with open_files(lonely.socket) as files:
+        for path in FILES:
+            entry, content = entries.content(files.stat(path).ident)
+            assert (entry.mode, entries.fetch(entry.ident).mode, content) == (0o600, 0o600, files.get(path).data)
+
+
+def test_the_public_form_cannot_replace_a_definition(lonely):
+    with open_files(lonely.socket) as files, pytest.raises(Refused, match="a copy that root has made"):
+        files.put(f"{DEFINITIONS}/web", encode(public_definition(WEB)))
