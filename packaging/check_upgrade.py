@@ -1,4 +1,4 @@
-"""Refuse an installation that would skip a release in a running cluster, or go back to before the cluster version.
+"""Refuse an installation that would skip a release, go back too far, or leave the running store unable to start.
 
 Usage: check_upgrade.py NEW PREVIOUS [INSTALLED]
 
@@ -25,6 +25,10 @@ DAEMON_SOCKET: Final = "/run/totemd/totemd.sock"
 WITNESS_SOCKET: Final = "/var/lib/totemd-witness/witness.sock"
 COMMITTED_FILE: Final = "/var/lib/totemd/cluster_version"
 ANSWER_S: Final = 15.0
+
+_REFUSES_OPEN_RINGS: Final = (0, 7)
+_HASH_ONLY: Final = " alone"
+_SECAUTH_OFF: Final = r"(?m)^\s*secauth\s*:\s*(off|no|false|0)\s*$"
 
 # The requests in msgpack: protocol/08-native-socket.md, and totemd/witness/control.py.
 _HELLO: Final = b"\x81\xa5hello\x82\xa8protocol\x01\xa6client\xa9installer"
@@ -201,6 +205,34 @@ def _check_not_going_back(new: str) -> None:
         )
 
 
+def _unaccepted_configuration(daemon_socket: str) -> dict[str, Any] | None:
+    """Return the daemon's configuration if its ring is unencrypted, and its file does not say `secauth: off`."""
+    try:
+        configuration: dict[str, Any] = _ask(daemon_socket, _HELLO, _STATUS)[1]["ok"]["configuration"]
+        if configuration["sealed"] and not configuration["sealed"].endswith(_HASH_ONLY):
+            return None
+        with open(configuration["file"], encoding="ascii", errors="replace") as file:
+            return None if re.search(_SECAUTH_OFF, file.read()) else configuration
+    except (OSError, struct.error, LookupError, TypeError, ValueError):
+        return None
+
+
+def _check_ring_is_accepted(new: str, daemon_socket: str) -> None:
+    if _release(new) < _REFUSES_OPEN_RINGS or not _is_running("totemd-files"):
+        return
+    configuration = _unaccepted_configuration(daemon_socket)
+    if configuration is None:
+        return
+    accept = f"on every node, write `secauth: off` in section totem of {configuration['file']}"
+    if configuration.get("cluster_id"):
+        accept = "run: totemctl cluster config set totem.secauth off"
+    raise Refusal(
+        f"the ring is not encrypted, so {new} would run neither the shared files nor services.\n"
+        'Encrypt it first (see "Unencrypted rings" in docs/upgrade.md). Or, to accept the risk,\n'
+        f"{accept}"
+    )
+
+
 def check(new: str, previous: str, installed: str = "") -> str:
     """Raise Refusal, or return a notice, which may be empty."""
     _check_not_going_back(new)
@@ -208,6 +240,7 @@ def check(new: str, previous: str, installed: str = "") -> str:
     daemon_socket = os.environ.get("TOTEMD_SOCKET") or DAEMON_SOCKET
     running = _programs_of(_daemon_unit(), daemon_socket, ask_daemon, is_repair=is_repair)
     running += _programs_of("totemd-witness", WITNESS_SOCKET, ask_witness, is_repair=is_repair)
+    _check_ring_is_accepted(new, daemon_socket)
     obstacles = [program for program in running if _is_skipped(program.version, new, previous)]
     # A fix within this host's release makes nothing worse.
     changes_release = any(program.is_asked and _release(program.version) != _release(new) for program in running)

@@ -11,6 +11,7 @@ import pytest
 
 from totemd import __version__
 from totemd.host.state import DEFAULT_STATE_DIR
+from totemd.ids import HASH_ONLY_SUFFIX
 from totemd.releases import CURRENT, PREVIOUS
 from totemd.services.cluster_version import COMMITTED_FILE
 from totemd_lab.configuration import RingSettings
@@ -141,6 +142,34 @@ def beside(install, monkeypatch):
         return install(versions=("0.7.1", "0.6"))
 
     return beside
+
+
+@pytest.mark.parametrize(
+    ("sealed", "line", "has_store", "status"),
+    [
+        (None, "crypto_cipher: none", True, 1),
+        (None, "# secauth: off", True, 1),
+        (f"sha256{HASH_ONLY_SUFFIX}", "", True, 1),
+        (None, "secauth: off", True, 0),
+        ("aes256", "", True, 0),
+        (None, "", False, 0),
+    ],
+)
+def test_an_upgrade_does_not_take_the_store_of_an_unencrypted_ring_away(
+    install, succeeding, monkeypatch, tmp_path, sealed, line, has_store, status
+):
+    def ask(path, *requests):
+        if path == check_upgrade.WITNESS_SOCKET:
+            raise FileNotFoundError
+        return [{}, {"ok": {"nodeid": 1, "version": "0.6.0", "configuration": {"file": file, "sealed": sealed}}}]
+
+    file = tmp_path / "corosync.conf"
+    file.write_text(f"totem {{\n\t{line}\n}}\n")
+    monkeypatch.setattr(check_upgrade, "_ask", ask)
+    if has_store:
+        succeeding.add("systemctl is-active totemd-files.service")
+    found, text = install(versions=("0.7.0", "0.6"))
+    assert (found, "secauth: off" in text) == (status, bool(status))
 
 
 def test_a_host_changes_its_release_only_beside_neighbouring_ones(beside):

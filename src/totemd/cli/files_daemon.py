@@ -36,9 +36,10 @@ Exit status: 0 clean shutdown, 1 error, 64 usage error"""
 
 SERVE: Final = """\
 Maintain this node's replica of the shared files and serve clients, until SIGTERM or Ctrl-C. The files stay readable
-while totemd is not running. totemd-files.service runs this command.
+while totemd is not running. totemd-files.service runs this command. The ring must be encrypted, unless corosync.conf
+says `secauth: off`.
 
-Exit status: 0 clean shutdown, 1 error, 64 usage error"""
+Exit status: 0 clean shutdown, 1 error, 64 usage error, 78 unencrypted ring"""
 
 
 MOUNT: Final = """\
@@ -187,6 +188,7 @@ def _serve(arguments: argparse.Namespace) -> int:
 
     from totemd.cli.files.store_hooks import HOOKS
     from totemd.daemon.clock import Clock
+    from totemd.files import exposed_ring
     from totemd.files.store.disk import REPLACED_BYTES, Disk
     from totemd.files.store.server import Server
     from totemd.files.store.store import FileStore
@@ -247,11 +249,23 @@ def _serve(arguments: argparse.Namespace) -> int:
                 notify_service_manager("STOPPING=1")
                 nursery.cancel_scope.cancel()
 
-    run_trio(run, clock=cast("trio.abc.Clock", Clock()))
+    refusal = None
+    try:
+        run_trio(run, clock=cast("trio.abc.Clock", Clock()))
+    except* exposed_ring.ExposedRing as group:
+        refusal = _first_error(group)
     disk.close()
     note_clean_stop(arguments.run_dir)
+    if isinstance(refusal, exposed_ring.ExposedRing):
+        note_start_error(arguments.run_dir, exposed_ring.CAUSE, refusal.remedy, exposed_ring.FAULT)
+        print(f"totemd-files: {refusal}", file=sys.stderr)
+        return exposed_ring.EXIT_STATUS
     clear_start_error(arguments.run_dir)
     return 0
+
+
+def _first_error(error: BaseException) -> BaseException:
+    return _first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 def _summary(store: "FileStore") -> str:

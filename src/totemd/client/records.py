@@ -179,6 +179,8 @@ class ConfigurationInForce:
 
     They are also listed in `after_restart`, with the settings for which a rolling restart is enough.
     """
+    is_exposed: bool = False
+    """Whether the ring is unencrypted without `secauth: off`. The store and the runner then do not start."""
 
 
 @record

@@ -467,6 +467,18 @@ class Configuration:
         return self.cluster_id is not None and self.seal is not None
 
     @property
+    def is_exposed(self) -> bool:
+        """Whether the ring is unencrypted, although the file does not say `secauth: off`.
+
+        `crypto_cipher: none` is no consent, because the file that Debian ships has it.
+        """
+        knet = self.transport.knet
+        if self.seal is not None or (knet is not None and knet.cipher != "none"):
+            return False
+        secauth = self.entries.get("totem.secauth")
+        return secauth is None or secauth.value == "on"
+
+    @property
     def uses_several_networks(self) -> bool:
         """Whether the ring uses a transport that can fail over between several networks.
 

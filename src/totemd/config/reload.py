@@ -178,14 +178,17 @@ def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, .
     The prefixes cover:
     - the totem.interface keys of a link that is being added or removed
     - the encryption settings, if both configurations use knet
+    - secauth, if the ring stays unencrypted
     - bindnetaddr, if the reload is allowed to change node addresses
     """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
+    stays_open = all(one.seal is None and one.transport.knet is None for one in (old, new))
+    consent = ("totem.secauth",) if stays_open else ()
     bound = [
         f"totem.interface.{number}.bindnetaddr" for number, _ in new.local.links if _may_change_addresses(old, new)
     ]
-    return (*protection, *bound, *(f"totem.interface.{number}." for number in sorted(numbers)))
+    return (*protection, *consent, *bound, *(f"totem.interface.{number}." for number in sorted(numbers)))
 
 
 def _changes(

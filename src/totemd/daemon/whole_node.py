@@ -26,6 +26,8 @@ from totemd.host.state import replace_file
 
 POLL_S: Final = 1.0
 RESTART_S: Final = 2.0
+REFUSED_RESTART_S: Final = 30.0
+"""After the store has refused an unencrypted ring. Nobody else would start it once that is repaired."""
 UNHEALTHY_S: Final = 60.0
 """How long the container is unhealthy after a program has ended by itself. docker needs three failed checks in a row,
 so it would miss a program that crashes again and again."""
@@ -77,7 +79,8 @@ class Child:
         """Note that the process has ended."""
         if self._kill_at is None:
             _log(f"{self.program.title} has ended with status {crash_notifier.as_in_shell(status)}")
-            self._start_at = time.monotonic() + RESTART_S
+            is_refused = os.waitstatus_to_exitcode(status) == os.EX_CONFIG
+            self._start_at = time.monotonic() + (REFUSED_RESTART_S if is_refused else RESTART_S)
             self._unhealthy_until = time.monotonic() + UNHEALTHY_S
         self.pid = 0
         self._kill_at = None

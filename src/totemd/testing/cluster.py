@@ -190,7 +190,7 @@ class Cluster:
         if self._is_managed:
             directories = {self.directory / name: address for name, address in addresses.items()}
             return [provision(self._cluster_name, directories, ports[0], self._totem)] * self._size
-        totem = {"cluster_name": self._cluster_name, "transport": "udpu", **self._totem}
+        totem = {"cluster_name": self._cluster_name, "transport": "udpu", "secauth": "off", **self._totem}
         return [configuration_text(addresses, totem, {"mcastport": port}) for port in ports]
 
     def _add_witness(self, address: str, port: int, group: int) -> None:

@@ -53,6 +53,9 @@ def corosync_conf(members: Sequence[Member], settings: RingSettings, state_dir: 
     if settings.token_coefficient_ms is not None:
         totem["token_coefficient"] = str(settings.token_coefficient_ms)
     totem |= settings.totem
+    if totem.get("crypto_cipher", "aes256" if "cluster_id" in totem else "none") == "none":
+        # Otherwise the stores and runners would refuse the ring.
+        totem.setdefault("secauth", "off")
     interface = {"linknumber": "0", "mcastport": str(settings.port)} if settings.transport != "knet" else {}
     if settings.transport == "udp" and settings.mcast_address is not None:
         interface["mcastaddr"] = settings.mcast_address

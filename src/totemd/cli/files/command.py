@@ -3,12 +3,15 @@
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 from totemd.admin.session import STALE_WARNING, Session
 from totemd.client import Files, _plans
 from totemd.client._files import files_at
-from totemd.client.errors import NotCurrent, Refused, Undecided
+from totemd.client.errors import CannotConnect, NotCurrent, Refused, Undecided
+from totemd.files import exposed_ring
+from totemd.host.start_error import read_start_error
 from totemd.presentation.terminal.command import CommandError, NoQuorumError, print_warning
 from totemd.presentation.terminal.operations import local_session
 
@@ -33,6 +36,11 @@ def reporting_refusals() -> Iterator[None]:
     """Convert the store's refusals to CommandError, with the exit statuses of the commands for files and services."""
     try:
         yield
+    except CannotConnect as error:
+        _, remedy, fault = read_start_error(Path(error.path).parent) or ("", "", "")
+        if fault != exposed_ring.FAULT:
+            raise
+        raise CannotConnect(error.path, f"totemd-files does not run: {exposed_ring.ExposedRing(remedy)}") from None
     except Undecided as error:
         raise UndecidedError(error.message) from None
     except NotCurrent as error:
@@ -67,8 +75,7 @@ def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
 
     With `at_once=False`, connecting is delayed until the first request.
     """
-    with files_at(arguments.socket, "totemctl") as files:
+    with files_at(arguments.socket, "totemctl") as files, reporting_refusals():
         if at_once:
             files.open()
-        with reporting_refusals():
-            yield files
+        yield files

@@ -49,6 +49,7 @@ from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.survey import Flood, Mounts, Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.core.writes.progress import UNICAST_ACK_S
+from totemd.files.exposed_ring import check_not_exposed
 from totemd.files.store.audit import Audit
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.database import Database
@@ -87,6 +88,8 @@ MIGRATE_EVERY_S: Final = 2.0
 MIGRATE_AGAIN_S: Final = 60.0
 
 FLOOR_KEY: Final = "totem.files_above"
+CIPHER_KEY: Final = "totem.crypto_cipher"
+SECAUTH_KEY: Final = "totem.secauth"
 
 REPLICAS_REPORT_S: Final = 0.05
 """How long after an event the store checks whether the daemon must be told about the replicas."""
@@ -402,7 +405,7 @@ class FileStore:
     # Tasks
 
     async def run(self) -> None:
-        """Run this node's replica of the shared files until cancelled, reconnecting to totemd as needed."""
+        """Run this node's replica until cancelled, reconnecting to totemd as needed. May raise ExposedRing."""
         # The clock is read ten times per change, and `trio.current_time` would look it up each time.
         self._clock = trio.lowlevel.current_clock().current_time
         async with trio.open_nursery() as nursery:
@@ -457,6 +460,8 @@ class FileStore:
         # A renamed node changes nothing else. Without this the names are updated with the next quorum event.
         with suppress(Refused):
             await daemon.ask(requests.cmap_track("nodelist."))
+            await daemon.ask(requests.cmap_track(CIPHER_KEY))
+            await daemon.ask(requests.cmap_track(SECAUTH_KEY))
         self._daemon = daemon
         self._flush_outbox()
         async with trio.open_nursery() as nursery:
@@ -522,6 +527,9 @@ class FileStore:
 
     async def _load_nodes(self, daemon: Daemon) -> None:
         status = await daemon.ask(requests.status())
+        # A reload may end knet's encryption. One that only removes `secauth: off` must not stop all stores at once.
+        if self._daemon is None or self.sealed:
+            check_not_exposed(status)
         nodes = await daemon.ask(requests.nodes())
         floor = 0
         if self.replica is None and status.configuration and status.configuration.cluster_id and not self.state.version:

@@ -18,6 +18,7 @@ from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
 from totemd.client.versions import version_in
 from totemd.documents import InvalidDocument, decode, encode
+from totemd.files.exposed_ring import is_exposed
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
@@ -117,6 +118,9 @@ class Inquiries:
 
     async def _answer(self, daemon: Client, question: TakenQuestion) -> None:
         with anyio.move_on_after(QUEUED_S), suppress(TotemdClientError):
+            # The ring may have lost its encryption since the start. A forged question could run a command as root.
+            if is_exposed(await daemon.status()):
+                return
             if question.topic == START_RUNNER:
                 data = b""
             elif question.topic == RECEIVER:

@@ -23,6 +23,7 @@ from totemd.client._contending import Follower, poll_lease
 from totemd.client.errors import TotemdClientError
 from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
+from totemd.files.exposed_ring import ExposedRing, check_not_exposed
 from totemd.files.reserved import RUNNER_ROLE, SERVICES_FLAG
 from totemd.files.trust import root_only
 from totemd.ha import host_files
@@ -142,11 +143,21 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
 
 
 async def _wait_for_nodeid(deadman: Deadman) -> int:
+    """Wait for a daemon whose ring may carry services. After an exit, totemd-services.path would start this again."""
+    last_logged = ""
     while True:
         deadman.set()
-        with suppress(TotemdClientError):
+        try:
             async with open_client(name="services") as client:
+                check_not_exposed(await client.status())
                 return client.welcome.nodeid
+        except ExposedRing as refusal:
+            if str(refusal) != last_logged:
+                last_logged = str(refusal)
+                _log(f"no service starts: {refusal}")
+                notify_service_manager(f"STATUS=no service starts: {refusal}")
+        except TotemdClientError:
+            pass
         await trio.sleep(CONNECT_RETRY_S)
 
 

@@ -304,6 +304,7 @@ def _configuration(configuration: Configuration) -> dict[str, object]:
         "address": transport.mcast_address,
         "port": transport.port,
         "sealed": _protection(configuration),
+        "is_exposed": configuration.is_exposed,
         "after_restart": list(configuration.after_restart),
         "all_at_once": list(configuration.all_at_once),
         "joining": [entry.nodeid for entry in configuration.nodes if _is_joining(configuration, entry)],
