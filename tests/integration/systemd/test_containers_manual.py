@@ -230,7 +230,7 @@ def test_faulty_definitions_are_explained_and_the_advice_works(cluster):
     output = add("podman")
     assert "nothing was changed" in output
     follow(output)
-    assert "line 1: --pod=x is not allowed" in add("podman")
+    assert "line 1: this use of --pod is not allowed" in add("podman")
     for path, change in (("/guests/bad.podman", "666"), ("/guests/bad.podman", "--owner nobody"), ("/guests", "775")):
         cluster.ctl(f"files chmod {change} {path}")
         output = add("podman")
