@@ -49,6 +49,7 @@ def file_at(
     files: Files, path: str, version: int | None, *, consistent: bool = False, stale: bool = False
 ) -> FileEntry:
     """Return a file with its content at `version`, which may be the current one. None means the current one."""
+    present = None
     try:
         present = files.get(path, consistent=consistent, stale=stale)
         if version in (None, present.version):
@@ -57,7 +58,7 @@ def file_at(
         if version is None or error.code not in ("not_found", "is_a_directory"):
             raise
     old = _old(files, path, version)
-    rights = _mode_now(old, find(files, path)), old.owner, old.group
+    rights = _mode_now(old, present), old.owner, old.group
     data = files.old_content(old.path, old.version)
     return FileEntry(
         old.path, old.kind, old.version, old.size, *rights, old.mtime_ns, ident=0, data=data, secret=old.secret
