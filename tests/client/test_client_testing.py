@@ -164,6 +164,9 @@ def test_the_tutorial_programs_print_what_it_shows(tutorials, tmp_path_factory):
     (start,) = re.findall(r"```sh\n(export [^`]*)```", page)
     programs = re.findall(r"```python\n([^`]*)```\n\n```text\n([^`]*)```", page)
     assert len(programs) == 5
+    if "secauth" not in configuration:
+        # The changelog's step for an unencrypted ring of release 0.6.
+        configuration = configuration.replace("totem {", "totem {\n    secauth: off")
     (directory / "node.conf").write_text(re.sub(r"mcastport: \d+", f"mcastport: {reserve_port()}", configuration))
     script = ["trap 'kill %1 %2; wait' EXIT", f"PATH={Path(sys.executable).parent}:$PATH", start]
     for number, (program, _) in enumerate(programs):

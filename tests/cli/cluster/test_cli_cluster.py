@@ -33,6 +33,7 @@ CONFIGURATION: Frame = {
     "joining": [4],
     "after_restart": [],
     "all_at_once": [],
+    "is_exposed": False,
     "removed": [{"nodeid": 5, "name": "pike", "version": 6}],
 }
 MANAGED: Frame = {**STATUS, "configuration": CONFIGURATION, "forced": None}
