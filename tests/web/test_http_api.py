@@ -167,7 +167,9 @@ def test_reads_fail_while_the_other_replica_is_away(cluster, api):
             assert "allow_stale=true" in api("GET", path, role="viewer", status=503).body["error"]
             assert api("GET", f"{path}?allow_stale=true", role="viewer").headers["Totemd-Stale"] == "no_majority"
             api("GET", f"{path}?consistent=true", role="viewer", status=503)
-        logged_in = cluster.tokens["viewer"]
+        logged_in = cluster.web.ask("POST", "/login", "", cluster.tokens["viewer"], Origin=cluster.web.url).body[
+            "session"
+        ]
         for page in ("/view/files?path=/d", "/view/locks?after="):
             assert "stale=1" in str(cluster.web.ask("GET", page, logged_in).body)
             assert "data may be outdated" in str(cluster.web.ask("GET", f"{page}&stale=1", logged_in).body)
