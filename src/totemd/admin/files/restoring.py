@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Annotated, Final
 
 from totemd.admin.errors import CommandError
+from totemd.admin.files import elections
 from totemd.admin.files.changes import FilePath
 from totemd.admin.files.checks import Usage, check_items
 from totemd.admin.files.past import Past, PastTree, current_content
@@ -44,6 +45,9 @@ _GONE: Final = Problem(
 _CHANGED: Final = Problem("changed", "file not restored, because it was changed during the restore; try again")
 _IN_THE_WAY: Final = Problem(
     "in_the_way", "file not restored, because a directory now has its name; move the directory away"
+)
+_ELECTION: Final = Problem(
+    "in_the_way", "path not restored, because the file of an election is in its place; stop its program, and remove it"
 )
 _LEASED: Final = Problem(
     "leased", "path not restored, because a leased file is in its place; try again when the lease has ended"
@@ -114,6 +118,8 @@ def restore_files(
         )
     files.barrier(timeout_s=TIMEOUT_S)
     tree = PastTree(files, path, at_ns)
+    if path in tree.now and elections.is_election(files, path, tree.now[path]):
+        raise CommandError(elections.refusal(path), "invalid")
     plan = _Plan(files, tree, Progress(session.progress))
     if path == "/" and (ENABLED in tree.now or ENABLED in tree.then):
         plan.spare_firewall()
@@ -148,6 +154,7 @@ class _Plan:
         self._progress = progress
         self._now = tree.now
         self._leased = {path for path, entry in tree.now.items() if entry.lease}
+        self._elections = elections.find(files, {path: tree.now[path] for path in tree.now.keys() & tree.then.keys()})
         self._same_content: set[str] = set()
         self._non_empty = {parent(path) for path in tree.now if path != "/"}
         # A directory that has gained entries since then keeps its later modification time.
@@ -168,6 +175,10 @@ class _Plan:
         if self._leased and not self._leased.isdisjoint((path, *ancestors(path))):
             self.problems[path] = _LEASED
             self._differing.add(parent(path))
+            return
+        if self._elections and not self._elections.isdisjoint((path, *ancestors(path))):
+            if past.kind != "file" or path not in self._elections:
+                self.problems[path] = _ELECTION
             return
         if past.kind != "directory" and path in self._non_empty:
             self.problems[path] = _IN_THE_WAY

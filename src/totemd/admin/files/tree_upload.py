@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from totemd.admin.errors import CommandError
-from totemd.admin.files import staging
+from totemd.admin.files import elections, staging
 from totemd.admin.files.checks import Usage, check_items, listed
 from totemd.admin.files.paths import ancestors, below, kind_of, parent
 from totemd.admin.files.sources import Item
@@ -73,7 +73,8 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
     present = _by_path([files.stat(path), *files.list(path, whole=True)])
     # Keep the directory's mode and owner, because they also protect entries that are not in the source.
     wanted.pop(path, None)
-    _check_leases(wanted, present)
+    pinned = _pin(uploader, wanted, {one: entry for one, entry in present.items() if entry.lease or one in wanted})
+    _check_pinned(wanted, present, pinned)
     non_empty = {parent(one) for one in present if one != "/"}
     in_the_way = sorted(one for one in non_empty & wanted.keys() if wanted[one].kind != DIRECTORY)
     if in_the_way:
@@ -84,19 +85,28 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
     uploader.write(wanted, present)
 
 
-def _leased_paths(present: Mapping[str, FileEntry]) -> set[str]:
-    """Return the leased files and the directories above them."""
-    return {one for path, entry in present.items() if entry.lease for one in (path, *ancestors(path))}
+def _pin(uploader: Uploader, wanted: dict[str, Item], present: Mapping[str, FileEntry]) -> set[str]:
+    """Return the paths that must stay: leased files, the files of elections, and the directories above them.
+
+    Remove the source's copies of the elections' files from `wanted`, because every backup has those.
+    """
+    of_elections = elections.find(uploader.files, present)
+    for path in sorted(of_elections & wanted.keys()):
+        if wanted[path].kind == FILE:
+            del wanted[path]
+            uploader.progress.note(f"keeping {printable(path)}, which is the file of an election")
+    leased = {path for path, entry in present.items() if entry.lease}
+    return {one for path in leased | of_elections for one in (path, *ancestors(path))}
 
 
-def _check_leases(wanted: Mapping[str, Item], present: Mapping[str, FileEntry]) -> None:
-    """Raise CommandError if the upload would overwrite or remove a leased file."""
-    taken = _leased_paths(present) & wanted.keys()
-    in_the_way = sorted(one for one in taken if wanted[one].kind != DIRECTORY or present[one].lease)
+def _check_pinned(wanted: Mapping[str, Item], present: Mapping[str, FileEntry], pinned: set[str]) -> None:
+    """Raise CommandError if the upload would overwrite or remove a path that must stay."""
+    taken = pinned & wanted.keys() & present.keys()
+    in_the_way = sorted(one for one in taken if wanted[one].kind != DIRECTORY or present[one].kind != "directory")
     if in_the_way:
         raise CommandError(
-            f"nothing was changed because these paths are leased files, or contain some: {listed(in_the_way)}; "
-            "remove them, or wait until their leases have ended"
+            "nothing was changed because these paths are leased files or files of elections, or contain some: "
+            f"{listed(in_the_way)}; wait until their leases have ended, or stop their programs and remove them"
         )
 
 
@@ -149,8 +159,7 @@ class _TreeUpload:
             # The store cannot know what a staged entry is going to replace.
             if entry.secret and place in wanted:
                 wanted[place] = replace(wanted[place], secret=True)
-        # A lease's holder would not create its file again, so the upload leaves these paths alone.
-        self._leased = _leased_paths(self._present)
+        self._pinned = _pin(uploader, wanted, self._present)
         self._prefix = staging.prefix_for(self._top_level)
         staged = [one for one in self._listing if staging.is_staged(one)]
         self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
@@ -181,13 +190,13 @@ class _TreeUpload:
             raise CommandError(
                 f"nothing was changed because these paths already exist: {listed(self._conflicts)}{replace_hint}"
             )
-        _check_leases(self._wanted, self._present)
+        _check_pinned(self._wanted, self._present, self._pinned)
         if not replaces and _has_other_entries(self._listing, self._wanted):
             self._wanted.pop("/", None)
 
     def _replaced(self) -> set[str]:
         """Return the existing paths that the upload overwrites or removes."""
-        return self._present.keys() - {*self._containers, *(self._leased - self._wanted.keys())}
+        return self._present.keys() - {*self._containers, *(self._pinned - self._wanted.keys())}
 
     def _matches_source(self) -> bool:
         taken = self._replaced()
@@ -215,8 +224,8 @@ class _TreeUpload:
             one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._top_level)))
         }
         staged = self._staged(staging_paths)
-        if self._leased:
-            obstacle = "an atomic upload replaces whole directories, which would remove the leased files in them"
+        if self._pinned:
+            obstacle = "an atomic upload replaces whole directories, with the leased files and elections in them"
         elif not (growth + replaced + Usage(len(staging_paths))).fits(status):
             obstacle = (
                 "an atomic upload needs a temporary copy of the files, which would exceed the size limits (see "
@@ -280,7 +289,7 @@ class _TreeUpload:
         self._begin(markers)
         directories = {path for path, item in self._wanted.items() if item.kind == DIRECTORY}
         surplus = sorted(self._replaced() - self._wanted.keys())
-        remove = [path for path in surplus if parent(path) in directories or parent(path) in self._leased]
+        remove = [path for path in surplus if parent(path) in directories or parent(path) in self._pinned]
         self._uploader.write(self._wanted, self._present, remove=remove)
         self._uploader.commit([self._last_steps(markers)])
 

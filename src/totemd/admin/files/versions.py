@@ -6,6 +6,7 @@ from difflib import Match, SequenceMatcher
 from typing import Final
 
 from totemd.admin.errors import CommandError
+from totemd.admin.files import elections
 from totemd.admin.files.changes import FilePath, Version, Written
 from totemd.admin.files.paths import ancestors, find, no_more_open, normalized
 from totemd.admin.files.staging import is_staged
@@ -167,6 +168,8 @@ def restore_file(session: Session, path: FilePath, version: Version, if_version:
         raise Refused("not_found", f"version {version} of {printable(path)} is not a regular file")
     if (entry := find(files, path)) and entry.lease:
         raise Refused("leased", f"{printable(path)} is now a leased file: try again when its lease has ended")
+    if entry and elections.is_election(files, path, entry):
+        raise Refused("invalid", elections.refusal(path))
     if (mode := _mode_now(old, entry)) != old.mode:
         session.warn(f"{printable(path)} gets the mode {mode:o}, not {old.mode:o}: a restore does not open a file")
         old = replace(old, mode=mode)
