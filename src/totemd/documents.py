@@ -40,6 +40,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "has_receiver",
     "is_unchecked",
     "is_unproven",
+    "last_writes",
     "left_for_shutdown",
     "manner",
     "memory_mib",

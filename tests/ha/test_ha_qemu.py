@@ -167,6 +167,7 @@ class World:
         self.boots = self.shutdowns = 0
         self.jobs = []
         self.discarded = ()
+        self.acknowledged = ()
         self.runtime_directory = directory
         self.request, self.started_since = 1, 0
         self.version, self.rejects, self.token, self.disk_name = (7, 2), False, TOKEN, str(self.disk)
@@ -210,6 +211,7 @@ class World:
                     request=self.request,
                     started_since=self.started_since,
                     discarded_runs=self.discarded,
+                    acknowledged=self.acknowledged,
                 )
             )
             return FileEntry(path, "file", 1, len(data), 0o644, "root", "root", 0, 1, data=data)
@@ -222,7 +224,7 @@ class World:
         path = Path(f"/proc/self/fd/{descriptor}").readlink()
         if path == self.shared:
             self.durable_names = {one.name: one.stem for one in path.iterdir()}
-        else:
+        elif not path.is_dir():
             self.durable_data[path.stem] = path.read_bytes()
 
     def lose_power(self, *, keeps_names):

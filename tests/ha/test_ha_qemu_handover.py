@@ -97,7 +97,8 @@ class Nodes(World):
     def __init__(self, directory, files, monkeypatch):
         super().__init__(directory, files, monkeypatch)
         self.directory = directory
-        self.guest = lifecycle.Guest("vm", directory, self, "vm", ask=self.ask)
+        self.guest = lifecycle.Guest("vm", directory, self, "vm", ask=self.ask, is_upgraded=lambda: self.is_upgraded)
+        self.is_upgraded = True
         self.here = threading.local()
         self.here.nodeid = SOURCE
         self.receivers = {}
@@ -505,10 +506,10 @@ def test_an_unconfirmed_receiver_ends_with_its_keeper(nodes):
     assert not keeper.Keeper("vm", nodes).take_over()
 
 
-def restart_without_state_directory(nodes):
+def restart_without_state_directory(nodes, command="kvm"):
     nodes.qemu.end()
     nodes.top = nodes.disk
-    nodes.files.put("/guests/vm.qemu", b"kvm")
+    nodes.files.put("/guests/vm.qemu", command.encode())
     nodes.start()
 
 
@@ -524,6 +525,7 @@ def test_a_guest_without_a_state_directory_moves_live_and_is_never_saved(nodes):
 
 def test_without_a_state_directory_the_target_must_be_seen_to_have_the_same_images(nodes):
     restart_without_state_directory(nodes)
+    nodes.acknowledged = ("other-image:vm",)
     nodes.elsewhere = {"drives": (Drive("disk", (__file__,), is_disk=True),), "written": (__file__,)}
     with pytest.raises(Immovable, match="another file"):
         nodes.migrate()
@@ -806,7 +808,11 @@ def test_a_copy_of_the_previous_unit_allows_a_receiver():
 
 def test_a_receiver_inherits_limits_and_environment():
     drop_in = "[Unit]\nAfter=a\n[Service]\n# User=b\nMemoryMax = 9%\nEnvironment=A=%i\\\nB=1\nTimeoutStopSec=1\n"
-    assert receiver_unit.inherited("vm", UNIT + drop_in)[1:] == ["MemoryMax=9%", "Environment=A=vm B=1"]
+    assert receiver_unit.inherited("vm", UNIT + drop_in)[2:] == ["MemoryMax=9%", "Environment=A=vm B=1"]
+
+
+def test_the_files_that_qemu_creates_are_closed_to_other_users():
+    assert "UMask=0077" in receiver_unit.inherited("vm", UNIT)
 
 
 @pytest.mark.parametrize(

@@ -43,6 +43,7 @@ class Site:
     request = 1
     started_since = 0
     discarded = ()
+    acknowledged = ()
     token = TOKEN
 
     def __init__(self, hosts, files, monkeypatch):  # noqa: F811

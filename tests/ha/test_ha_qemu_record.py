@@ -118,7 +118,7 @@ class Site(Hosts):
         assert not blueprint.mismatch(receiver, carried)
         transfer.send(self.qemu, connect(receiver), KEY, LIMITS, lambda _: None)
         assert transfer.has_arrived(receiver, 10)
-        header = self.guest._state(carried, source.started.run).describe(
+        header = self.guest._state(carried.state_directory, source.started.run).describe(
             carried, "", 0, source.qemu_version, (), source.drives, os.fspath, paused=False
         )
         self.qemu.end()

@@ -72,6 +72,7 @@ CORES = {
         "ha/test_ha_qemu_runs.py ha/test_ha_qemu.py",
         "ha/test_ha_qemu_hardware.py ha/test_ha_qemu_accelerator.py ha/test_ha_qemu_handover.py",
     ),
+    "guest-images": Core(_of_guests("last_writes"), "ha/test_ha_qemu.py", "ha/test_ha_qemu_own_images.py"),
     "guest-claims": Core(_of_guests("admission claims"), "ha/test_ha_qemu.py", "ha/test_ha_qemu_ledger.py"),
     "conditions": Core(
         "ha/runner/hazards/account_ids.py ha/runner/hazards/own_space.py",

@@ -401,6 +401,26 @@ def test_a_guest_keeps_its_memory_if_the_runner_crashes_during_the_copy():
     assert site.source.purpose is Purpose.SHUTDOWN
 
 
+@pytest.mark.parametrize("is_intact", [True, False])
+@pytest.mark.parametrize("left", [State.STOPPED, State.STRAY], ids=["no unit", "some units"])
+def test_a_guest_keeps_its_memory_if_the_runner_of_its_target_crashes_during_the_start(left, is_intact):
+    site = copying()
+    target = site.guest(3)
+    target.after_start = State.STARTING
+    site.source.complete()
+    site.run()
+    assert target.state is State.STARTING
+    site.nodes[3].restart()
+    target.after_start = State.RUNNING
+    target.is_intact = is_intact and left is State.STRAY
+    target.state = left
+    site.run()
+    # Of all stops, only this one saves a guest that has resumed meanwhile.
+    assert target.purpose in (None, Purpose.SHUTDOWN)
+    assert target.state is State.RUNNING
+    assert not target.transfer.has_receiver
+
+
 def test_maintenance_does_not_leave_a_guest_on_a_host_that_has_begun_to_reboot():
     site = Site()
     site.reboot(1)

@@ -243,7 +243,11 @@ def test_without_a_state_directory_a_guest_moves_live_unless_each_node_has_its_o
     target = redefine("/^StateDirectory/d; $a -drive file=/lab/shared/data.raw,format=raw,if=virtio")
     assert "moved live" in move(hosts, target, "--live")
     target = redefine("s,/lab/shared/data,/opt/data,")
+    assert "other-image:vm1" in move(hosts, target, "--dry-run")
+    assert "the guest keeps running" in move(hosts, target)
+    hosts.shell(target, "totemctl service acknowledge vm1 other-image:vm1")
     assert "/opt/data.raw is another file" in move(hosts, target, "--dry-run")
     assert "/opt/data.raw is another file" in move(hosts, target)
     assert hosts.wait_for_guest() == target
+    hosts.shell(target, "totemctl service acknowledge vm1 --undo other-image:vm1")
     hosts.expected_boot += 5

@@ -35,6 +35,8 @@ EMULATED: Final = "emulated"
 """The kind of warning about a guest that asks for KVM, and runs or would run without it."""
 REPLACED_IMAGE: Final = "replaced-image"
 """A path no longer leads to the file that a guest has open."""
+OTHER_IMAGE: Final = "other-image"
+"""Another node has a file of its own in place of an image of a guest without a StateDirectory."""
 # The kinds of warning about what a guest has in common with another one.
 SHARED_DISK: Final = "shared-disk"
 DUPLICATE_MAC: Final = "duplicate-mac"

@@ -26,6 +26,7 @@ from totemd.ha.runner.guests.qemu import (
     custody,
     diskless,
     jobs,
+    last_writes,
     locks,
     mobility,
     prospects,
@@ -42,6 +43,7 @@ from totemd.ha.runner.guests.qemu import (
     uses,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.hosted import is_cluster_upgraded
 from totemd.ha.runner.guests.qemu.lookout import Lookout
 from totemd.ha.runner.guests.qemu.migrator import Migrator
 from totemd.ha.runner.guests.qemu.process import Qemu
@@ -65,6 +67,8 @@ _ANSWER_S: Final = 2.0
 _MONITOR_S: Final = 0.5
 """How long a dry run waits for the guest's turn, which a command of `totemctl guest monitor` has briefly."""
 _RETRIED_IO_S: Final = 0.5
+_LAST_WRITES_S: Final = 60
+"""How far the noted times of a running guest's images may lag."""
 TRIALS: Final = trio.Semaphore(1)
 """Trials take turns, because two guests may use the same port."""
 
@@ -178,7 +182,7 @@ class AttendedGuest:
         if cause := mobility.why_it_stays(guest) or mobility.diversion(self.name, guest.note):
             return Assessment(why_it_stays=cause)
         with custody.hold(guest.images) as held:
-            barriers = [mover.barrier(guest, held, target) for target in _other_members()]
+            barriers = [mover.barrier(guest, held, target, service) for target in _other_members()]
         why_not_saved = found.why_not_saved or mobility.lack_of_room(guest)
         return replace(found, why_not_saved=why_not_saved, barriers=tuple(filter(None, barriers)))
 
@@ -239,13 +243,24 @@ class AttendedGuest:
         )
         cause = SEVERAL if has_siblings else found.why_not_live
         # With a StateDirectory, other images on a target keep the guest where it is.
-        if not (cause or guest.settings.state_directory):
-            compare = partial(prospects.of_targets, self.name, name, service, guest, _other_members())
-            cause = await in_thread(compare, abandon_on_cancel=True, limiter=self._targets_thread)
+        if not guest.settings.state_directory:
+            compare = partial(self._compare_images, name, service, guest)
+            targets = await in_thread(compare, abandon_on_cancel=True, limiter=self._targets_thread)
+            if targets.difference and not last_writes.may_differ(self.name, service):
+                return (prospects.other_image(self.name, name, targets.difference),)
+            cause = cause or targets.why_not_live
         room = ""
         with trio.move_on_after(_ANSWER_S):
             room = await in_thread(mobility.lack_of_room, guest, abandon_on_cancel=True, limiter=self._targets_thread)
         return tuple(prospects.of_move(self.name, service, guest, cause, found.why_not_saved, room))
+
+    def _compare_images(self, name: str, service: Definition, guest: running.Running) -> prospects.Targets:
+        targets = prospects.of_targets(self.name, name, service, guest, _other_members())
+        if targets.difference and not last_writes.may_differ(self.name, service) and is_cluster_upgraded():
+            # This host may be lost without a stop.
+            with files_at(None, "guest", _ANSWER_S) as files:
+                last_writes.record(files, self.name, guest.note, guest.written, slack_s=_LAST_WRITES_S)
+        return targets
 
     async def _foresee_arrival(self, name: str, service: Definition, provided: trial.Provided) -> tuple[Condition, ...]:
         try:

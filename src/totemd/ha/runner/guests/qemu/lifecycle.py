@@ -15,7 +15,7 @@ from totemd.errors import OperatorError, printable
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import keeper, runtime
 from totemd.ha.runner.guests.qemu.diskless import Immovable
-from totemd.ha.runner.guests.qemu.hosted import print_line
+from totemd.ha.runner.guests.qemu.hosted import is_cluster_upgraded, print_line
 from totemd.ha.runner.guests.qemu.jobs import Busy
 from totemd.ha.runner.guests.qemu.migrator import Migrator
 from totemd.ha.runner.guests.qemu.process import Qemu
@@ -49,7 +49,8 @@ def main(action: str, name: str) -> None:
     directory, lines = Path(place), list[str]()
     with runtime.turn(directory), files_at(None, "totemd-services") as files:
         log = lines.append if action == "leave" else print_line
-        guest = Guest(name, directory, files, os.environ["TOTEMD_SERVICE"], log, member_clocks)
+        service = os.environ["TOTEMD_SERVICE"]
+        guest = Guest(name, directory, files, service, log, member_clocks, is_upgraded=is_cluster_upgraded)
         if action == "start":
             _start(guest, int(token))
         elif action == "resume":

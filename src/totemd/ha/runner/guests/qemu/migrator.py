@@ -7,6 +7,7 @@ from functools import partial
 from totemd.documents import encode
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import Commitment
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.inquiries import Barrier
 from totemd.ha.core.model.memory import MIB
 from totemd.ha.runner.guests import definition
@@ -15,6 +16,7 @@ from totemd.ha.runner.guests.qemu import (
     custody,
     drives,
     jobs,
+    last_writes,
     mobility,
     orders,
     running,
@@ -53,7 +55,7 @@ class Migrator(HostedGuest):
             return obstacle
         return transfer.obstacle(qemu) or sharing.doubt(guest)
 
-    def barrier(self, guest: Running, held: Held, target: NodeId) -> Barrier | None:
+    def barrier(self, guest: Running, held: Held, target: NodeId, service: Definition) -> Barrier | None:
         """Return why the memory cannot go to this node, as far as its images show. Raises OperatorError."""
         try:
             cause = sharing.obstacle(guest, held, self._service, self._name, target, self._ask)
@@ -63,8 +65,14 @@ class Migrator(HostedGuest):
             return Barrier(target, str(error), is_unforeseen=True)
         except OSError as error:
             return Barrier(target, f"its disks cannot be examined: {error}")
-        # A saved state would not resume there either. Without one, the guest may be meant to boot from another image.
-        return Barrier(target, cause, keeps_guest=bool(guest.started.settings.state_directory)) if cause else None
+        if not cause:
+            return None
+        # A saved state would not resume there either.
+        if guest.started.settings.state_directory:
+            return Barrier(target, cause, keeps_guest=True)
+        if last_writes.may_differ(self._name, service):
+            return Barrier(target, cause)
+        return Barrier(target, f"{cause} ({last_writes.remedy(self._name, self._service)})", keeps_guest=True)
 
     def migrate(
         self,
@@ -89,7 +97,7 @@ class Migrator(HostedGuest):
         jobs.refuse(guest.jobs)
         try:
             with custody.hold(guest.images) as held:
-                barrier = self.barrier(guest, held, target)
+                barrier = self.barrier(guest, held, target, runs.read_service(self._files, self._service))
                 if barrier and barrier.keeps_guest:
                     raise OperatorError(barrier.cause)
                 if obstacle := self.why_not_live(qemu, guest):
@@ -135,7 +143,7 @@ class Migrator(HostedGuest):
         request = runs.last_request(self._files, self._service) or started.request
         opened = guest.drives
         describe = partial(
-            self._state(started.settings, started.run).describe,
+            self._state(started.settings.state_directory, started.run).describe,
             guest.settings,
             guest.settings.digest_for(guest.qemu_version),
             request,

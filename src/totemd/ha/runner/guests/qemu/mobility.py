@@ -45,9 +45,9 @@ def why_not_saved(name: str, guest: Running) -> str:
     return doubt(name, guest) or obstacle(guest)
 
 
-def lack_of_room(guest: Running) -> str:
-    """Return why a save may fail. It is tried anyway, because a state leaves out unused memory. This may hang."""
-    directory = guest.settings.state_directory
+def lack_of_room(guest: Running, directory: str = "") -> str:
+    """Return why a save may fail, by default in the StateDirectory. A state leaves out unused memory. This may hang."""
+    directory = directory or guest.settings.state_directory
     if not directory:
         return ""
     try:

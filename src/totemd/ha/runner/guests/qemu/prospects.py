@@ -6,13 +6,26 @@ from typing import Final
 
 from totemd.ha.core.model.conditions import EVIDENCE_LENGTH_MAX, Condition
 from totemd.ha.core.model.definitions import Definition
-from totemd.ha.core.model.warning_kinds import COLD_MOVE, NOT_LIVE, PENDING_EDIT
-from totemd.ha.runner.guests.qemu import custody, mobility, orders, sharing
+from totemd.ha.core.model.warning_kinds import COLD_MOVE, NOT_LIVE, OTHER_IMAGE, PENDING_EDIT
+from totemd.ha.runner.guests.qemu import custody, last_writes, mobility, orders, sharing
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ha.runner.guests.qemu.running import Running
 from totemd.ids import NodeId
+from totemd.record import record
 
 NO_RECEIVER: Final = "no other node can receive it"
+
+
+@record
+class Targets:
+    """What the other nodes have in place of a guest's images."""
+
+    exist: bool
+    difference: str = ""
+
+    @property
+    def why_not_live(self) -> str:
+        return self.difference if self.exist else NO_RECEIVER
 
 
 class _NoTarget(Exception):
@@ -27,6 +40,11 @@ def not_live(name: str, why_not_live: str, why_not_saved: str) -> Condition:
     else:
         text = f"a planned move would not be live: the guest would be saved and resumed, because {why_not_live}"
     return Condition(NOT_LIVE, name, text[:EVIDENCE_LENGTH_MAX])
+
+
+def other_image(name: str, service_name: str, difference: str) -> Condition:
+    text = f"the guest cannot move to every node, because {difference}"
+    return Condition(OTHER_IMAGE, name, text[:EVIDENCE_LENGTH_MAX], remedy=last_writes.remedy(name, service_name))
 
 
 def of_move(
@@ -53,8 +71,8 @@ def of_move(
         yield Condition(COLD_MOVE, name, text[:EVIDENCE_LENGTH_MAX])
 
 
-def of_targets(name: str, service_name: str, service: Definition, guest: Running, members: Iterable[NodeId]) -> str:
-    """Say that there is no target, or that one has other images, or return "". Raises OSError or OperatorError."""
+def of_targets(name: str, service_name: str, service: Definition, guest: Running, members: Iterable[NodeId]) -> Targets:
+    """Find out whether there is a target, and whether one has other images. Raises OSError or OperatorError."""
 
     def ask(nodeid: NodeId, order: Order, timeout_s: float) -> Reply:
         reply = orders.ask(nodeid, order, timeout_s)
@@ -69,9 +87,9 @@ def of_targets(name: str, service_name: str, service: Definition, guest: Running
                 continue
             with suppress(_NoTarget):
                 if cause := sharing.obstacle(guest, held, service_name, name, target, ask):
-                    return cause
+                    return Targets(exist=True, difference=cause)
                 has_target = True
-    return "" if has_target else NO_RECEIVER
+    return Targets(has_target)
 
 
 def pending_edit(service_name: str, text: str) -> Condition:

@@ -68,7 +68,10 @@ def publish(files: Files, name: str, saved: StateFile, note: Note) -> None:
 class InFile:
     """A saved state. Implements `Memory`."""
 
-    def __init__(self, files: Files, name: str, directory: Path, settings: Settings, header: Header) -> None:
+    def __init__(
+        self, files: Files, name: str, directory: Path, settings: Settings, header: Header, state_directory: str
+    ) -> None:
+        self._state_directory = state_directory
         self.header = header
         self.settings = settings
         self._files = files
@@ -78,7 +81,7 @@ class InFile:
 
     @property
     def _file(self) -> StateFile:
-        return StateFile(Path(self.settings.state_directory), self._name, self._run)
+        return StateFile(Path(self._state_directory), self._name, self._run)
 
     def open(self, undo: ExitStack) -> Qemu:
         return launch(self._name, self._directory, self.settings, undo, incoming=True)

@@ -52,6 +52,14 @@ class Holder:
 
 
 @record
+class LastWrite:
+    """The change time that a writable image has reached."""
+
+    path: str
+    changed_ns: int
+
+
+@record
 class Note:
     """What a run leaves to its successor."""
 
@@ -68,6 +76,7 @@ class Note:
     """The encoded `Header` of that state."""
     source: NodeId = 0
     """The node from which that state has come."""
+    last_writes: tuple[LastWrite, ...] = ()
 
     def mention(self, receiver: str) -> Mention:
         if receiver and receiver == self.holder.ident:

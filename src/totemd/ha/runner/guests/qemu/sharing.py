@@ -1,6 +1,7 @@
 """Finds out whether another node has a running guest's images, or files of its own under their names.
 
-A StateDirectory says that the storage is shared. A guest without one may boot from another image on each node.
+A StateDirectory says that the storage is shared. A guest without one may have its own images on each node, if an
+administrator has accepted that.
 """
 
 import os

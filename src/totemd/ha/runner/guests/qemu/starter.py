@@ -4,6 +4,7 @@ A start may be killed at any point. A published state stays usable until the nex
 when a new QEMU is ready to execute the guest.
 """
 
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from totemd.ha.runner.guests.qemu import (
     blueprint,
     custody,
     drives,
+    last_writes,
     locks,
     open_files,
     resumption,
@@ -48,6 +50,11 @@ class _Diverted(OperatorError):
     """QEMU lacks an image that the guest has written to. Discarding the memory would not help."""
 
 
+def _state_directory(chosen: Settings, note: Note) -> str:
+    """Return where the state of the note's run is, or "". Only the note leads to one beside a disk (MIG-17)."""
+    return chosen.state_directory or os.path.dirname(note.state)
+
+
 class Starter(HostedGuest):
     """Starts the guest."""
 
@@ -55,13 +62,14 @@ class Starter(HostedGuest):
         """Return once the guest runs. A failure leaves its saved state to the next start."""
         note, service = runs.latest(self._files, self._name, self._service, token)
         admission = Admission(self._files, self._name, self._service, service)
+        may_differ = last_writes.may_differ(self._name, service)
         memory: Memory | None = None
         with self._explained(), ExitStack() as loans, ExitStack() as undo:
             try:
                 try:
                     if note.run.ident in service.discarded_runs:
                         raise Obsolete("an administrator has discarded its memory")
-                    memory = self._find_memory(note, token, loans)
+                    memory = self._find_memory(note, token, loans, may_differ=may_differ)
                     memory.settings.check_host()
                     clocks = self._read_clocks() if memory.header.clocks else ()
                     checked = state.identify_disks(memory.header)
@@ -74,6 +82,8 @@ class Starter(HostedGuest):
                     qemu = memory.open(undo)
                 else:
                     wanted = self._read_definition()
+                    if not may_differ:
+                        self._check_age(note, wanted)
                     admission.before_launch(wanted)
                     qemu = resumption.launch(self._name, self._directory, wanted, undo, incoming=False)
                 opened, devices = qemu.drives(), qemu.devices()
@@ -106,7 +116,8 @@ class Starter(HostedGuest):
             with suppress(OSError):
                 blueprint.try_to_publish(self._files, self._name, running.describe(qemu, self._directory))
         with suppress(OSError):
-            for path in self._state(wanted, run).all_runs() if wanted.state_directory else ():
+            directory = state.directory_for(wanted, opened)
+            for path in self._state(directory, run).all_runs() if directory else ():
                 self._delete_if_outdated(path, opened)
         return qemu
 
@@ -123,7 +134,7 @@ class Starter(HostedGuest):
         wanted.check_host()
         return wanted
 
-    def _find_memory(self, note: Note, token: int, loans: ExitStack) -> Memory:
+    def _find_memory(self, note: Note, token: int, loans: ExitStack, *, may_differ: bool) -> Memory:
         def read_note() -> Note:
             return runs.latest(self._files, self._name, self._service, token)[0]
 
@@ -133,18 +144,20 @@ class Starter(HostedGuest):
         if not note.run.ident:
             raise Obsolete("no earlier run is recorded")
         try:
-            wanted, header = self._find_published_state(note) or self._find_defined_state(note)
+            wanted, header = self._find_published_state(note) or self._find_defined_state(note, may_differ=may_differ)
         except TotemdClientError as error:
             raise Unusable(f"{definition.path_of(blueprint.SUFFIX, self._name)} cannot be read: {error}") from None
-        return InFile(self._files, self._name, self._directory, wanted.continued_with(header.accelerator), header)
+        wanted = wanted.continued_with(header.accelerator)
+        return InFile(self._files, self._name, self._directory, wanted, header, _state_directory(wanted, note))
 
     def _read_header(self, chosen: Settings, note: Note) -> Header | None:
-        saved = self._state(chosen, note.run)
+        directory = _state_directory(chosen, note)
+        saved = self._state(directory, note.run)
         if note.state == str(saved.path):
             # The save is complete, but its last step may have failed.
             with suppress(OSError):
                 saved.publish()
-        return saved.header() if chosen.state_directory else None
+        return saved.header() if directory else None
 
     def _find_published_state(self, note: Note) -> tuple[Settings, Header] | None:
         published = blueprint.read(self._files, self._name)
@@ -156,17 +169,26 @@ class Starter(HostedGuest):
             published = replace(published, command=settings.read(self._name).command)
         return blueprint.with_present_timeouts(self._name, published), header
 
-    def _find_defined_state(self, note: Note) -> tuple[Settings, Header]:
+    def _find_defined_state(self, note: Note, *, may_differ: bool) -> tuple[Settings, Header]:
         """Find a state whose settings are not published, as after an outage of the store."""
         wanted = self._read_definition()
         if header := self._read_header(wanted, note):
-            machine = self._state(wanted, note.run).machine()
+            machine = self._state(_state_directory(wanted, note), note.run).machine()
             return blueprint.of_definition(wanted, machine, header.qemu_version), header
-        if note.state:
+        if note.state and wanted.state_directory:
             raise Unusable(f"its state {note.state} is not in the StateDirectory on this node")
+        if note.state and not may_differ:
+            raise Unusable(f"its state {note.state} is not on this node")
         if not wanted.state_directory:
             raise Obsolete("its definition has no StateDirectory")
         raise Obsolete("its previous run has left no saved state")
+
+    def _check_age(self, note: Note, wanted: Settings) -> None:
+        if path := last_writes.outdated_image(note, wanted):
+            raise _Diverted(
+                f"{path} on this node is older than the one that {self._name} last wrote to: mount or copy that one; "
+                f"{last_writes.remedy(self._name, self._service)}"
+            )
 
     def _check_images(self, note: Note, opened: Sequence[drives.Drive]) -> None:
         if lost := set(note.images).difference(*(drive.images for drive in opened)):

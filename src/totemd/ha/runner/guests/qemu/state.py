@@ -18,7 +18,7 @@ from totemd.errors import OperatorError
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.host_files import sync
 from totemd.ha.runner.guests.qemu import hardware
-from totemd.ha.runner.guests.qemu.drives import Drive, Source, differences, is_url, marked
+from totemd.ha.runner.guests.qemu.drives import Drive, Source, differences, is_flash, is_url, marked
 from totemd.ha.runner.guests.qemu.open_files import identify
 from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run
@@ -106,6 +106,12 @@ def drop_cache(path: str) -> None:
     if not is_url(path):
         with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
             drop_cached_pages(file.fileno())
+
+
+def directory_for(settings: Settings, opened: Sequence[Drive]) -> str:
+    """Return the StateDirectory, or else the directory of the first disk that is a file, or else ""."""
+    disks = (drive.images[0] for drive in opened if drive.is_disk and not is_flash(drive))
+    return settings.state_directory or os.path.dirname(next(filter(os.path.isfile, disks), ""))
 
 
 class StateFile:

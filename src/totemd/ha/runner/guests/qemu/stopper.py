@@ -6,7 +6,19 @@ from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.ha.core.guests.handover import source_may_continue
-from totemd.ha.runner.guests.qemu import blueprint, custody, jobs, mobility, resumption, running, runs, runtime, sending
+from totemd.ha.runner.guests.qemu import (
+    blueprint,
+    custody,
+    jobs,
+    last_writes,
+    mobility,
+    resumption,
+    running,
+    runs,
+    runtime,
+    sending,
+    state,
+)
 from totemd.ha.runner.guests.qemu.hosted import HostedGuest
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.runs import Note
@@ -32,9 +44,11 @@ class Stopper(HostedGuest):
         started = runtime.read_started(self._directory)
         note, timeout_s = Note(started.run), started.settings.shutdown_timeout_s
         doubt = ""
+        written: tuple[str, ...] = ()
         with suppress(OSError):
             guest = running.describe(qemu, self._directory)
             note = guest.note
+            written = guest.written
             if moving:
                 doubt = mobility.doubt(self._name, guest)
             # Without quorum this waits, and the little time that is left then belongs to the guest.
@@ -42,10 +56,11 @@ class Stopper(HostedGuest):
                 runs.write_note(self._files, self._name, note)
         if may_refuse and (text := mobility.diversion(self._name, note)):
             raise OperatorError(text)
+        directory = started.settings.state_directory
         save = partial(self._save, qemu, started, note)
         obstacle = ""
         if moving:
-            if not (obstacle := doubt or save()):
+            if not (obstacle := doubt or save(directory)):
                 return
             # A job may have begun during the save. Its end can change the images, so all is decided again.
             if self._clear_jobs(qemu, may_refuse=may_refuse) and not is_retry:
@@ -54,14 +69,35 @@ class Stopper(HostedGuest):
             self._log(f"{self._name} is not saved, because {obstacle}")
             if may_refuse and (cause := self._why_it_stays(qemu)):
                 raise OperatorError(cause)
-        if self._shut_down(qemu, timeout_s, unpauses=not may_refuse):
-            return
-        if may_refuse:
-            raise OperatorError(f"{self._name} ignores its power button, and cannot be saved, because {obstacle}")
-        # Such a state resumes if the cluster returns in time.
-        if not doubt or save():
-            self._log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
-            qemu.end()
+        # MIG-17
+        lacks_directory = moving and not directory and self._is_upgraded()
+        if not self._shut_down(qemu, timeout_s, unpauses=not may_refuse):
+            if may_refuse:
+                raise OperatorError(f"{self._name} ignores its power button, and cannot be saved, because {obstacle}")
+            if lacks_directory:
+                directory = self._directory_beside_disk(qemu)
+            # A doubtful state resumes if the cluster returns in time.
+            if not (doubt or lacks_directory):
+                self._cut_power(qemu, timeout_s)
+            elif obstacle := save(directory):
+                self._log(f"{self._name} is not saved, because {obstacle}")
+                self._cut_power(qemu, timeout_s)
+        if lacks_directory:
+            last_writes.record(self._files, self._name, note, written)
+
+    def _directory_beside_disk(self, qemu: Qemu) -> str:
+        """Return where to save a guest without a StateDirectory, or "". Others may need the room there."""
+        with suppress(OSError):
+            guest = running.describe(qemu, self._directory)
+            directory = state.directory_for(guest.settings, guest.drives)
+            if not (lack := mobility.lack_of_room(guest, directory)):
+                return directory
+            self._log(f"{self._name} is not saved beside its disk, because {lack}")
+        return ""
+
+    def _cut_power(self, qemu: Qemu, timeout_s: int) -> None:
+        self._log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
+        qemu.end()
 
     def _clear_jobs(self, qemu: Qemu, *, may_refuse: bool) -> bool:
         """Raise Busy for a block job if `may_refuse`, or else end it. Return whether one has ended."""
@@ -87,15 +123,15 @@ class Stopper(HostedGuest):
         except OSError:
             return source_may_continue(runtime.read_commitment(self._directory), is_revoked=False)
 
-    def _save(self, qemu: Qemu, started: Started, note: Note) -> str:
+    def _save(self, qemu: Qemu, started: Started, note: Note, directory: str) -> str:
         """Save the guest and end QEMU. Return why QEMU is left running instead, or ""."""
         with ExitStack() as holding:
-            return self._save_holding(qemu, started, note, holding)
+            return self._save_holding(qemu, started, note, directory, holding)
 
-    def _save_holding(self, qemu: Qemu, started: Started, note: Note, holding: ExitStack) -> str:
-        if not started.settings.state_directory:
+    def _save_holding(self, qemu: Qemu, started: Started, note: Note, directory: str, holding: ExitStack) -> str:
+        if not directory:
             return mobility.NO_DIRECTORY
-        saved, was_paused = self._state(started.settings, started.run), False
+        saved, was_paused = self._state(directory, started.run), False
         try:
             saved.undo_interrupted(qemu)
             guest = running.describe(qemu, self._directory)
