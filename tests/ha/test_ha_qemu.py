@@ -54,7 +54,7 @@ class Model:
     """A QEMU process. Its guest writes a new number to its disk and memory whenever it continues."""
 
     pid = 1
-    directory = property(lambda self: self.world.disk.parent)
+    directory = property(lambda self: self.world.runtime_directory)
 
     def __init__(self, world, incoming):
         self.world, self.memory, self.state = world, None, "inmigrate" if incoming else "prelaunch"

@@ -59,7 +59,9 @@ class Site:
         self.at = {}
         self.on_target = lambda order: order
         self.provided = Provided()
-        self.guest = lifecycle.Guest("vm", hosts.runtime, self, "vm", self.log.append, ask=self.ask)
+        self.guest = lifecycle.Guest(
+            "vm", hosts.runtime, self, "vm", self.log.append, ask=self.ask, is_upgraded=lambda: True
+        )
         (hosts.mount / "cd.iso").write_bytes(b"c" * MIB)
         files.make_directory("/guests", may_exist=True)
         files.put("/guests/vm.run", b"")
@@ -277,6 +279,20 @@ def test_a_shutdown_of_the_host_saves_no_memory_for_the_other_file(site):
     assert not list(site.states.iterdir())
     site.start()
     assert "boots cold" in site.log[-1]
+
+
+def test_a_guest_without_a_state_directory_resumes_from_beside_its_disk(site, monkeypatch):
+    """[MIG-17]"""
+    site.boot()
+    site.qemu.end()
+    site.files.put("/guests/vm.qemu", site.files.get("/guests/vm.qemu").data.partition(b" ")[2])
+    site.start()
+    monkeypatch.setattr(Qemu, "press_power_button", lambda qemu: None)
+    site.guest.stop(site.qemu, moving=True)
+    assert list(site.hosts.mount.glob("vm.*.state"))
+    site.start()
+    assert "has resumed" in site.log[-1]
+    assert not list(site.hosts.mount.glob("vm.*"))
 
 
 def test_a_replacement_during_the_copy_leaves_the_guest_running_on_its_file(site):
