@@ -13,7 +13,9 @@ def follow(socket: str | None) -> None:
     """Print changes until the connection is lost."""
     with blocking.connect(socket, name="watch-quorum") as client, client.track() as events:
         for event in events:
-            if isinstance(event, QuorumStatus):
+            if isinstance(event, QuorumStatus) and not event.quorate and not event.nodes:
+                print("NOT quorate: the daemon does not answer", flush=True)
+            elif isinstance(event, QuorumStatus):
                 word = "quorate" if event.quorate else "NOT quorate"
                 print(f"{word}: {event.total_votes} of {event.expected_votes} votes, ring {event.ring}", flush=True)
 

@@ -13,7 +13,8 @@ from totemd.presentation.terminal.colours import Colour, Painter
 pytestmark = pytest.mark.realtime
 
 RING = {"rep": 1, "seq": 13, "id": "1.d"}
-QUORUM = {"quorate": True, "ring": RING, "expected_votes": 3, "total_votes": 3, "quorum": 2, "nodes": []}
+NODES = [{"nodeid": 1, "state": "member"}]
+QUORUM = {"quorate": True, "ring": RING, "expected_votes": 3, "total_votes": 3, "quorum": 2, "nodes": NODES}
 MEMBERS = {"kind": "regular", "ring": RING, "members": [1, 2], "joined": [], "left": [], "reason": "node 3 left"}
 
 
@@ -71,6 +72,26 @@ def test_json_output(run, capsys):
     once = ["membership", "quorum", "membership", "quorum", "expected_votes", "synchronized", "daemon_lost"]
     assert [each["event"] for each in found] == [*once, "daemon_back", *once]
     assert found[7]["restarted"] is True
+
+
+def test_a_frozen_daemon_is_named_as_the_cause_of_the_loss(tmp_path, monkeypatch):
+    def track(connection, ident, arguments):
+        assert arguments["keepalive"]
+        connection.event(ident, "keepalive", {"timeout_s": 0.05})
+        return {"membership": MEMBERS, "quorum": QUORUM}
+
+    lines = []
+
+    def note(printer, what, text, colour):
+        lines.append((what, text))
+        if len(lines) == 3:
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(watch._EventPrinter, "_line", note)
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        daemon.handlers.update(track=track, nodes=lambda *request: {"nodes": []})
+        assert ctl.main(["--socket", str(daemon.path), "watch"]) == 130
+    assert lines[-1] == ("quorum", "LOST: the daemon does not answer")
 
 
 class Terminal(io.StringIO):

@@ -721,7 +721,10 @@ class NodeState:
 
 @record
 class QuorumStatus:
-    """An event that reports the ring's quorum state and vote counts. The state may be unchanged."""
+    """An event that reports the ring's quorum state and vote counts. The state may be unchanged.
+
+    While the daemon is frozen or unreachable, the client reports no quorum, no nodes and no votes.
+    """
 
     quorate: bool
     ring: Annotated[RingId, IfEmpty(NO_RING)]

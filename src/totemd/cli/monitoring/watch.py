@@ -140,5 +140,8 @@ def _describe_quorum(event: QuorumStatus, was_quorate: bool | None) -> tuple[str
         word = "still quorate" if event.quorate else "still NOT quorate"
     else:
         word = "gained" if event.quorate else "LOST"
+    if not event.quorate and not event.nodes:
+        # The client makes this event itself, and knows no votes.
+        return "quorum", f"{word}: the daemon does not answer", Colour.BAD
     votes = f"{event.total_votes} of {event.expected_votes} votes, {event.quorum} needed"
     return "quorum", f"{word}: {votes}", Colour.GOOD if event.quorate else Colour.BAD
