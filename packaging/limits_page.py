@@ -1,6 +1,7 @@
 """Generate docs/limits.md, the one page that lists all ports and limits: `make pages`.
 
 To state a new limit, add a row to one of the tables, with the constant that enforces it.
+Then give it a case in tests/limits/test_limits.py.
 """
 
 from collections.abc import Sequence
@@ -8,9 +9,13 @@ from typing import Final, TypeAlias
 
 from markdown_tables import table
 from totemd import limits
+from totemd.admin.files import source_bounds
+from totemd.admin.firewall import RULESET_MAX_BYTES
 from totemd.alerts import programs
+from totemd.cli.developer.pcap import FRAME_BYTES_MAX
 from totemd.config.knet import DEFAULT_PORT
 from totemd.config.model import JOIN_PORT_DEFAULT
+from totemd.config.parser import FILE_SIZE_MAX
 from totemd.config.quorum import PEER_EXPECTED_VOTES_MAX
 from totemd.config.transport import link_port
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
@@ -23,6 +28,9 @@ from totemd.files.store.locks import requests as lock_requests
 from totemd.files.store.locks import waits
 from totemd.files.store.reads import subtrees
 from totemd.firewall.traffic import MIGRATION
+from totemd.ha.service_file import lines as service_lines
+from totemd.ha.service_file import reading as service_file
+from totemd.managed.change import TEXT_MAX_BYTES
 from totemd.web.paths import PORT as PAGE_PORT
 
 Rows: TypeAlias = Sequence[tuple[str, str, str]]
@@ -302,6 +310,30 @@ SERVICES: Final[Rows] = (
     ("`--stall-timeout`", "1 day", "0, or at least 20 s"),
 )
 
+INPUT: Final[Rows] = (
+    (
+        "Files of services",
+        size(service_file.FILE_BYTES_MAX),
+        (
+            f"together; each with {count(service_lines.ELEMENTS_MAX)} brackets and separators, "
+            f"and {count(service_file.LINE_LENGTH_MAX)} characters in a line"
+        ),
+    ),
+    ("corosync.conf", size(FILE_SIZE_MAX), f"{size(TEXT_MAX_BYTES)} in a managed cluster"),
+    ("Firewall ruleset", size(RULESET_MAX_BYTES), ""),
+    (
+        "Source of `files import` and `files put -r`",
+        "the limits of the shared files",
+        "and the reserved room; what `--without-private` skips counts too",
+    ),
+    (
+        "Extended headers of an archive",
+        size(source_bounds.HEADER_BYTES_MAX),
+        f"and {size(source_bounds.HEADER_BYTES_EACH)} for each entry",
+    ),
+    ("Frame of a capture", size(FRAME_BYTES_MAX), "`totemctl decode` reads one frame at a time"),
+)
+
 HTTP_API: Final[Rows] = (
     ("Request body", "1 MiB", "within 30 s"),
     (
@@ -332,6 +364,7 @@ SECTIONS: Final = (
     ),
     ("Locks, leases and elections", "", LOCKS),
     ("Services", "See also [what a service can consist of](service-reference.md#limits).", SERVICES),
+    ("Input files", "Larger input is refused before it is parsed, also from a pipe or in compressed form.", INPUT),
     ("HTTP API", "", HTTP_API),
 )
 

@@ -394,3 +394,15 @@ def test_successive_majorities_grant_one_retry_although_a_member_has_missed_the_
             cluster.form(ring, *([nodeid] for nodeid in NODES if nodeid not in ring))
             is_granted.append(cluster.change(ring[0], state="") is None)
         assert is_granted == [True, False], rings
+
+
+@pytest.mark.slow
+def test_the_real_limits_hold():
+    cluster = Members([1])
+    keys = [b"%d" % number for number in range(2 * tasks.TASKS_KEPT_MAX)]
+    for key in keys:
+        cluster.send("task_put", message(key=key))
+    assert sum(bool(cluster.find(1, key, b"alice")) for key in keys) == tasks.TASKS_KEPT_MAX
+    for key in keys[:100]:
+        cluster.send("task_put", message(key=key, result=bytes(TASK_RESULT_BYTES_MAX)))
+    assert sum(bool(cluster.find(1, key, b"alice")) for key in keys[:100]) * TASK_RESULT_BYTES_MAX == tasks.BYTES_MAX

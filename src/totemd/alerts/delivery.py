@@ -30,7 +30,7 @@ async def run(order: bytes, directory: Path) -> bytes:
     try:
         request = json.loads(order)
         alert, only = request["alert"], request["only"]
-    except (ValueError, LookupError, TypeError):
+    except (ValueError, LookupError, TypeError, RecursionError):
         return json.dumps(
             {"error": 'invalid request to run alert handlers: expected a JSON object with the keys "alert" and "only"'}
         ).encode()

@@ -348,8 +348,18 @@ def unchecked(request: Request[T]) -> Request[T]:
     return Request(request.do, arguments, request.decode)
 
 
+def _content_bytes(steps: object) -> int:
+    if not isinstance(steps, list | tuple):
+        return 0
+    contents = (step.get("data") for step in steps if isinstance(step, dict))
+    return sum(len(content) for content in contents if isinstance(content, bytes | bytearray))
+
+
 def _encode(request_id: int, request: Request[Any]) -> bytes:
     try:
+        # Encoding would first copy the files' contents three times.
+        if "steps" in request.arguments and _content_bytes(request.arguments["steps"]) > FRAME_SIZE_MAX:
+            raise BadFrame("the contents exceed a frame")
         return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
     except BadFrame as too_big:
         text = f"the request {request.do} is too large: the limit is {FRAME_SIZE_MAX} bytes, including all data"

@@ -13,6 +13,7 @@ from totemd.config.encoding import decode
 from totemd.config.model import ConfigWarning
 from totemd.errors import AddressAway, ConfigError, MachineError
 from totemd.host.architecture import is_virtual_machine
+from totemd.host.bounded_files import TooLarge, read_bounded
 from totemd.host.paths import path_is_file
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
@@ -121,11 +122,11 @@ def _with_zones_checked(configuration: Configuration, *, running: bool) -> Confi
 
 def read_text(file: Path) -> str:
     """Return the text of a configuration file. Raise ConfigError if it is too large, OSError if unreadable."""
-    with file.open("rb") as opened:
-        data = opened.read(FILE_SIZE_MAX + 1)
-    if len(data) > FILE_SIZE_MAX:
-        raise ConfigError(f"the configuration file is too large: the limit is {FILE_SIZE_MAX} bytes", file=str(file))
-    return decode(data)
+    try:
+        return decode(read_bounded(file, FILE_SIZE_MAX))
+    except TooLarge:
+        text = f"the configuration file is too large: the limit is {FILE_SIZE_MAX} bytes"
+        raise ConfigError(text, file=str(file)) from None
 
 
 def resolve(name: str, ip_version: str) -> list[str]:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError
+from totemd.host.bounded_files import read_bounded
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
@@ -139,15 +140,11 @@ def _is_full(error: MachineError) -> bool:
 def read_file(file: Path, size_max: int) -> bytes | None:
     """Return a file's content, or None if it is missing. Raise MachineError if it is unreadable or over `size_max`."""
     try:
-        with file.open("rb") as opened:
-            data = opened.read(size_max + 1)
+        return read_bounded(file, size_max)
     except FileNotFoundError:
         return None
     except OSError as error:
         raise MachineError(f"cannot read {file}: {error.strerror}") from error
-    if len(data) > size_max:
-        raise MachineError(f"cannot read {file}: it has more than {size_max} bytes")
-    return data
 
 
 def temporary_of(file: Path) -> Path:

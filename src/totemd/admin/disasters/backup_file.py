@@ -14,14 +14,15 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from math import inf
 from pathlib import Path
 from struct import Struct
 from typing import IO, Final
 
 from totemd.admin.disasters import migrations
-from totemd.admin.disasters.capacity import ENTRIES_MAX
 from totemd.admin.errors import CommandError
-from totemd.admin.files.sources import Item, open_seekable
+from totemd.admin.files.source_bounds import LARGEST, Bounds, open_seekable
+from totemd.admin.files.sources import Item
 from totemd.admin.files.uploading import KINDS
 from totemd.client import FileEntry
 from totemd.documents import InvalidDocument, decode, encode
@@ -138,9 +139,9 @@ def is_backup(path: Path) -> bool:
 
 
 @contextmanager
-def open_backup(path: Path) -> Iterator[Backup]:
+def open_backup(path: Path, bounds: Bounds = LARGEST) -> Iterator[Backup]:
     """Verify a whole backup, and yield it. Raise CommandError if it is foreign, truncated, damaged or too new."""
-    with open_seekable(path) as file:
+    with open_seekable(path, bounds) as file:
         first = _FIRST_LINE.fullmatch(file.readline(len(MAGIC) + 10))
         if first is None:
             raise CommandError(
@@ -153,19 +154,22 @@ def open_backup(path: Path) -> Iterator[Backup]:
                 f"{path} was written by a newer release of totemd: it has backup format {number}, "
                 f"and this release reads up to format {FORMAT}. To restore it, upgrade totemd"
             )
-        end = file.seek(0, os.SEEK_END) - _CHECKSUM_BYTES
-        checksum = _checksum(file, end)
-        if file.read() != checksum:
-            raise CommandError(f"{path} is truncated or damaged, as its checksum is wrong: use another backup")
-        file.seek(first.end())
+        # The structure comes before the checksum, so that a huge file is refused without being read.
         try:
-            manifest = _read_manifest(file, end)
+            manifest = _read_manifest(file)
+            start, end = file.tell(), file.seek(0, os.SEEK_END) - _CHECKSUM_BYTES
+            file.seek(start)
             if number == FORMAT:
-                items = list(_read_items(file, end, ENTRIES_MAX, _ENTRY))
+                items = list(_read_items(path, file, end, bounds, _ENTRY))
             else:
-                items = list(map(migrations.upgraded_item, _read_items(file, end, ENTRIES_MAX, migrations.ENTRY)))
+                items = list(map(migrations.upgraded_item, _read_items(path, file, end, bounds, migrations.ENTRY)))
+        except CommandError:
+            raise
         except (OperatorError, UnicodeError) as error:
-            raise CommandError(f"{path} is malformed: {printable(str(error))}; use another backup") from None
+            raise CommandError(f"{path} is truncated or damaged: {printable(str(error))}; use another backup") from None
+        checksum = _checksum(file, end)
+        if file.read(_CHECKSUM_BYTES) != checksum:
+            raise CommandError(f"{path} is truncated or damaged, as its checksum is wrong: use another backup")
         yield Backup(manifest, items, checksum)
 
 
@@ -177,24 +181,25 @@ def _checksum(file: IO[bytes], end: int) -> bytes:
     return checksum.digest()
 
 
-def _read(file: IO[bytes], size: int, end: int) -> bytes:
+def _read(file: IO[bytes], size: int, end: float = inf) -> bytes:
     if file.tell() + size > end or len(data := file.read(size)) != size:
         raise OperatorError("a length exceeds the file")
     return data
 
 
-def _read_manifest(file: IO[bytes], end: int) -> Manifest:
-    (size,) = _LENGTH.unpack(_read(file, _LENGTH.size, end))
+def _read_manifest(file: IO[bytes]) -> Manifest:
+    (size,) = _LENGTH.unpack(_read(file, _LENGTH.size))
     if size > MANIFEST_BYTES_MAX:
         raise OperatorError(f"the manifest has more than {MANIFEST_BYTES_MAX} bytes")
-    return decode(Manifest, _read(file, size, end))
+    return decode(Manifest, _read(file, size))
 
 
-def _read_items(file: IO[bytes], end: int, count_max: int, head: Struct) -> Iterator[Item]:
+def _read_items(source: Path, file: IO[bytes], end: int, bounds: Bounds, head: Struct) -> Iterator[Item]:
     offset, descriptor = file.tell(), file.fileno()
-    for _ in range(count_max + 1):
-        if offset == end:
-            return
+    entries = 0
+    while offset != end:
+        entries += 1
+        bounds.check(source, entries)
         kind, mode, mtime_ns, path_size, owner_size, group_size, size, *flags = head.unpack(_read(file, head.size, end))
         texts = _read(file, path_size + owner_size + group_size, end)
         path, owner, group = texts[:path_size], texts[path_size:][:owner_size], texts[path_size + owner_size :]
@@ -202,7 +207,8 @@ def _read_items(file: IO[bytes], end: int, count_max: int, head: Struct) -> Iter
         offset = file.seek(start + size)
         if kind not in KINDS.values() or mode > MODE_MAX or mtime_ns > NUMBER_MAX or path[:1] != b"/" or offset > end:
             raise OperatorError(f"the entry {path.decode()} is invalid")
+        if size > LIMITS_MAX.file_bytes:
+            raise OperatorError(f"the entry {path.decode()} has more than {LIMITS_MAX.file_bytes} bytes")
         names = tuple(path.decode().split("/")[1:]) if path != b"/" else ()
         read = partial(os.pread, descriptor, size, start)
         yield Item(names, kind, mode, owner.decode(), group.decode(), mtime_ns, size, read, secret=any(flags))
-    raise OperatorError(f"it has more than {count_max} entries")

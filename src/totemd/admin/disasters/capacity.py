@@ -14,9 +14,6 @@ from totemd.files.core.state import LIMITS_MAX
 from totemd.files.core.tree import Limits
 from totemd.files.reserved import GUESTS, ROOMS, RUNS, SERVICES, is_run_record
 
-ENTRIES_MAX: Final = LIMITS_MAX.entries + sum(room.entries for room in ROOMS)
-"""The most entries that the shared files can have ([FIL-44])."""
-
 _ROOMS: Final = {room.path: room for room in ROOMS}
 _ATTEMPTS: Final = 20
 

@@ -12,6 +12,7 @@ from totemd.admin.files.archives import cluster_hosts
 from totemd.admin.files.changes import FilePath
 from totemd.admin.files.origin import Origin, continue_above, origin_from_comment
 from totemd.admin.files.paths import kind_of, no_more_open, parent
+from totemd.admin.files.source_bounds import Bounds
 from totemd.admin.files.sources import Item, open_source, read_directory
 from totemd.admin.files.tree_upload import merge, path_of, refused_metadata, upload_tree, without_runtime_state
 from totemd.admin.files.uploading import TIMEOUT_S, Uploader
@@ -53,7 +54,7 @@ class Upload:
 @operation(Declaration("Upload a directory", "files put -r PATH FILE", local=f"{_READS_HOST}."))
 def upload_directory(session: Session, path: FilePath, source: Path, mode: int | None = None) -> Upload:
     """Copy the contents of a local directory into the shared directory `path`. `mode` applies to every file."""
-    items = list(read_directory(source))
+    items = list(read_directory(source, Bounds.of(session.store.status()["limits"])))
     files = session.store
     uploader, kind = Uploader(files, Progress(session.progress)), kind_of(files, path)
     if kind not in ("", "directory"):
@@ -138,14 +139,14 @@ def _spare_firewall(files: Files, items: list[Item], *, replaces: bool = True) -
 
 
 @contextmanager
-def _open(source: Path) -> Iterator[tuple[list[Item], Mapping[int, str] | None, Origin]]:
+def _open(source: Path, bounds: Bounds) -> Iterator[tuple[list[Item], Mapping[int, str] | None, Origin]]:
     """Yield the entries of a source, the names of the nodes where it was saved (None if it has none), and when."""
     if is_backup(source):
-        with open_backup(source) as saved:
+        with open_backup(source, bounds) as saved:
             origin = Origin(saved.manifest.files_version, saved.manifest.time_ns)
             yield saved.items, {node.nodeid: node.name for node in saved.manifest.nodes}, origin
     else:
-        with open_source(source) as items:
+        with open_source(source, bounds) as items:
             comments = {path_of("/", item.names): item.comment for item in items if item.comment}
             yield items, names_from_comment(comments.get(SERVICES, "")), origin_from_comment(comments.get("/", ""))
 
@@ -175,7 +176,7 @@ def _renumber(session: Session, items: list[Item], names: Mapping[int, str] | No
 def import_files(session: Session, source: Path, replaces: bool = False, without_private: bool = False) -> Upload:
     """Import a backup, a directory, or the database of Proxmox's pmxcfs, with modes, owners and times."""
     files, progress = session.store, Progress(session.progress)
-    with _open(source) as (items, names, origin):
+    with _open(source, Bounds.of(files.status()["limits"])) as (items, names, origin):
         private = [item for item in items if item.names[:1] == (PRIVATE,)]
         is_encrypted = files.status()["sealed"]
         has_secrets = any(item.kind != DIRECTORY or len(item.names) > 1 for item in private)

@@ -2,28 +2,27 @@
 
 import errno
 import grp
-import lzma
 import os
 import pwd
-import shutil
 import sqlite3
 import stat
 import tarfile
-import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from decimal import Decimal
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import IO, Final
 
 from totemd.admin.errors import CommandError
+from totemd.admin.files.source_bounds import LARGEST, PADDING_BYTES_MAX, Bounds, open_seekable, open_tar
 from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
 from totemd.files.core.marked_groups import is_marked, plain_group
 from totemd.files.core.operations import NUMBER_MAX
+from totemd.files.core.state import LIMITS_MAX
+from totemd.host.bounded_files import TooLarge, read_rest
 from totemd.host.paths import path_exists, path_is_dir
-from totemd.host.portability import anonymous_file
 from totemd.record import record
 
 SECRET_COMMENT: Final = "totemd secret"
@@ -59,41 +58,36 @@ class Item:
 
 
 @contextmanager
-def open_source(place: Path) -> Iterator[list[Item]]:
+def open_source(place: Path, bounds: Bounds = LARGEST) -> Iterator[list[Item]]:
     """Open a directory, tar archive or pmxcfs database for import, and yield the list of its entries.
 
     Their contents can be read until the `with` block ends. Raise CommandError or OSError if the source is unusable.
     """
     if path_is_dir(place):
-        yield list(read_directory(place))
+        yield list(read_directory(place, bounds))
         return
-    with open_seekable(place) as file:
+    with open_seekable(place, bounds) as file:
         if file.read(16) == b"SQLite format 3\0":
-            yield _with_parents(list(_read_pmxcfs(place)))
+            yield list(_counted(_with_parents(list(_read_pmxcfs(place, bounds))), place, bounds))
             return
         file.seek(0)
-        with _open_archive(place, file) as archive:
-            yield _with_parents(list(_read_archive(archive)))
+        with _open_archive(place, file, bounds) as archive:
+            yield list(_counted(_with_parents(list(_read_archive(archive))), place, bounds))
 
 
-@contextmanager
-def open_seekable(path: Path) -> Iterator[BinaryIO]:
-    """Open `path` for reading and yield a seekable file, even if `path` is a pipe."""
-    with path.open("rb") as file:
-        if file.seekable():
-            yield file
-            return
-        # An archive is read twice, so a pipe must be copied. The copy stays in memory, as it may hold secrets.
-        with open(anonymous_file("totemctl-import"), "w+b") as copy:
-            shutil.copyfileobj(file, copy)
-            copy.seek(0)
-            yield copy
+def _counted(items: Iterable[Item], source: Path, bounds: Bounds) -> Iterator[Item]:
+    for count, item in enumerate(items, 1):
+        bounds.check(source, entries=count)
+        yield item
 
 
-def read_directory(top: Path) -> Iterator[Item]:
+def read_directory(top: Path, bounds: Bounds = LARGEST) -> Iterator[Item]:
     """Yield the entries to upload for the local directory `top`: itself, then everything in it. May raise OSError."""
     yield _item_of(top.resolve(), ())
+    count = 0
     for directory, subdirectories, names in os.walk(top, onerror=_raise):
+        count += len(subdirectories) + len(names)
+        bounds.check(top, entries=count)
         subdirectories.sort()
         for name in [*subdirectories, *sorted(names)]:
             path = Path(directory, name)
@@ -141,7 +135,11 @@ def _read_same_file(path: Path, scanned: os.stat_result) -> bytes:
     with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         if not os.path.samestat(os.fstat(file.fileno()), scanned):
             raise OSError(errno.ESTALE, "the source file was replaced during the upload; try again", str(path))
-        return file.read()
+        try:
+            return read_rest(file, LIMITS_MAX.file_bytes)
+        except TooLarge as error:
+            error.filename = str(path)
+            raise
 
 
 def _raise(error: OSError) -> None:
@@ -165,25 +163,30 @@ def _group(gid: int) -> str:
         return "root"
 
 
-def _open_archive(path: Path, opened: BinaryIO) -> tarfile.TarFile:
+def _open_archive(path: Path, opened: IO[bytes], bounds: Bounds) -> tarfile.TarFile:
     """Open a tar archive and verify that it is complete. Raise CommandError if it is unreadable or damaged."""
-    read_errors = tarfile.TarError, EOFError, OSError, lzma.LZMAError, zlib.error
+    # tarfile follows a chain of extended headers by recursion, and does not check the maps of sparse files.
+    read_errors = tarfile.TarError, OSError, ValueError, IndexError, RecursionError
     try:
-        archive = tarfile.open(fileobj=opened)  # noqa: SIM115 - the caller closes it
+        archive = open_tar(path, opened, bounds)
     except read_errors:
         text = f"{path} is not a directory, a readable tar archive or a pmxcfs database"
         raise CommandError(text) from None
     try:
-        archive.getmembers()
+        for count, _ in enumerate(archive, 1):
+            bounds.check(path, entries=count)
         file = archive.fileobj
         assert file is not None
         # tarfile treats any invalid header as the end of the archive, so check for the real marker: a zero block.
         file.seek(archive.offset)
         if file.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
             raise tarfile.ReadError("the end-of-archive marker is missing")
-        while file.read(2**20):
-            # Read to the end, where a compressed stream has its checksum.
-            pass
+        # Read to the end, where a compressed stream has its checksum.
+        padding = 0
+        while chunk := file.read(2**20):
+            padding += len(chunk)
+            if padding > PADDING_BYTES_MAX:
+                raise tarfile.ReadError(f"more than {PADDING_BYTES_MAX} bytes follow the end of the archive")
     except read_errors as error:
         archive.close()
         raise CommandError(f"{path} is damaged: {error}") from None
@@ -233,16 +236,16 @@ def _mtime_ns(member: tarfile.TarInfo) -> int:
         return 0
 
 
-def _with_parents(items: list[Item]) -> list[Item]:
-    """Return the entries to import, extended by any parent directories that the archive or database does not list."""
+def _with_parents(items: list[Item]) -> Iterator[Item]:
+    """Yield the entries to import, followed by any parent directories that the archive or database does not list."""
     known = {item.names for item in items}
-    for item in list(items):
+    yield from items
+    for item in items:
         names = item.names[:-1]
         while names and names not in known and len(names) <= DEPTH_MAX:
             known.add(names)
-            items.append(Item(names, DIRECTORY, 0o700 if names[0] == PRIVATE else 0o755, "root", "root", item.mtime_ns))
+            yield Item(names, DIRECTORY, 0o700 if names[0] == PRIVATE else 0o755, "root", "root", item.mtime_ns)
             names = names[:-1]
-    return items
 
 
 def _reader(archive: tarfile.TarFile, member: tarfile.TarInfo) -> Callable[[], bytes]:
@@ -253,7 +256,10 @@ def _reader(archive: tarfile.TarFile, member: tarfile.TarInfo) -> Callable[[], b
             file = archive.extractfile(member)
         except KeyError:
             raise CommandError(f"{printable(member.name)} is a link to an entry that is not in the archive") from None
-        return b"" if file is None else file.read()
+        try:
+            return b"" if file is None else read_rest(file, LIMITS_MAX.file_bytes)
+        except TooLarge as error:
+            raise CommandError(f"{printable(member.name)} is too large: {error.strerror}", "too_big") from None
 
     return read
 
@@ -263,7 +269,7 @@ _PMXCFS_GROUP: Final = "www-data"
 _PMXCFS_KINDS: Final = {4: DIRECTORY, 8: FILE}
 
 
-def _read_pmxcfs(path: Path) -> Iterator[Item]:
+def _read_pmxcfs(path: Path, bounds: Bounds) -> Iterator[Item]:
     """Yield the files and directories of a Proxmox pmxcfs database, for import into the shared files.
 
     Secret files get new paths: `priv/X` becomes `private/X`, and `nodes/N/priv/X` becomes `private/nodes/N/X`. Leftover
@@ -274,6 +280,7 @@ def _read_pmxcfs(path: Path) -> Iterator[Item]:
     texts = ", ".join(f"CAST(coalesce({name}, '') AS BLOB)" for name in ("name", "data"))
     try:
         with closing(_open_database(path)) as database:
+            _check_database(database, path, bounds)
             rows = database.execute(f"SELECT {numbers}, {texts} FROM tree WHERE inode != 0").fetchall()
     except sqlite3.Error as error:
         raise CommandError(f"{path} is not a pmxcfs database: {error}") from None
@@ -294,6 +301,15 @@ def _read_pmxcfs(path: Path) -> Iterator[Item]:
             yield Item(names, kind, 0o700 if is_private else 0o755, "root", "root", mtime_ns)
 
 
+def _check_database(database: sqlite3.Connection, path: Path, bounds: Bounds) -> None:
+    # A view could compute rows without end.
+    if not database.execute("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'tree'").fetchone():
+        raise sqlite3.DatabaseError("no such table: tree")
+    sizes = "total(length(CAST(name AS BLOB))) + total(length(data))"
+    entries, content_bytes = database.execute(f"SELECT count(*), {sizes} FROM tree").fetchone()
+    bounds.check(path, entries, int(content_bytes))
+
+
 def _open_database(path: Path) -> sqlite3.Connection:
     # The WAL file is beside the database itself, not beside a link to it.
     path = path.resolve()
@@ -310,10 +326,14 @@ def constant(content: bytes) -> Callable[[], bytes]:
 
 def _names_of(inode: int, found: dict[int, tuple[int, str]], path: Path) -> tuple[str, ...]:
     names: list[str] = []
+    visited: set[int] = set()
     while inode:
-        if inode not in found or len(names) > len(found):
+        if inode not in found or inode in visited:
             entry_path = "/".join(reversed(names))
             raise CommandError(f"{path} is damaged: the entry {entry_path} cannot be reached from the root directory")
+        if len(names) > 2 * DEPTH_MAX:
+            raise CommandError(f"{path} has directories that are nested more than {DEPTH_MAX} deep")
+        visited.add(inode)
         inode, name = found[inode]
         names.append(name)
     return tuple(reversed(names))

@@ -81,8 +81,11 @@ class _Fragments:
         parts[offset] = data
         if not more:
             self._sizes[key] = offset + len(data)
-        size = self._sizes.get(key)
-        if size is None or sum(map(len, parts.values())) < size:
+        size, received = self._sizes.get(key), sum(map(len, parts.values()))
+        if size is None or received < size:
+            # Fragments that overlap could add up to hundreds of megabytes.
+            if received > 2 * 65535:
+                self._forget(key)
             return None
         self._forget(key)
         whole = bytearray()

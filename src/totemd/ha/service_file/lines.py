@@ -7,16 +7,41 @@ from typing import Final, TypeAlias
 
 KeyPath: TypeAlias = tuple[str, ...]
 
+# A string's end is optional, so that invalid TOML is also scanned in linear time.
 _TOKEN: Final = re.compile(
     r"""(?xs)
-      "{3} (?:\\.|[^\\])*? "{3,5}
-    | '{3} .*? '{3,5}
-    | " (?:\\.|[^"\\])*+ "
-    | ' [^']* '
+      "{3} (?: [^"\\]++ | \\. | "(?!"") )*+ "{0,5}
+    | '{3} (?: [^']++ | '(?!'') )*+ '{0,5}
+    | " (?: [^"\\\n]++ | \\. )*+ "?
+    | ' [^'\n]*+ '?
     | \# [^\n]*
-    | [][{}\n]
+    | [][{}\n.=,]
     """
 )
+
+KEY_PARTS_MAX: Final = 8
+"""A valid key has three at most. tomllib's memory grows with the square of this number."""
+ELEMENTS_MAX: Final = 100_000
+"""The number of brackets and separators in a file. tomllib needs up to a kilobyte for each."""
+
+
+def excess(text: str) -> tuple[int, str] | None:
+    """Return the line and the reason if parsing `text`, which need not be valid, would cost too much."""
+    dots = elements = 0
+    for token in _TOKEN.finditer(text):
+        mark = token[0]
+        if mark[0] in "\"'":
+            continue
+        dots = dots + 1 if mark == "." else 0
+        elements += mark in ".=,[]{}"
+        if dots >= KEY_PARTS_MAX:
+            reason = f"a key can have at most {KEY_PARTS_MAX} parts; put a value with dots in quotes"
+        elif elements > ELEMENTS_MAX:
+            reason = f"too many keys and values: a file can have at most {ELEMENTS_MAX} brackets and separators"
+        else:
+            continue
+        return text.count("\n", 0, token.start()) + 1, reason
+    return None
 
 
 def key_lines(text: str, depth: int) -> dict[KeyPath, int]:
@@ -24,7 +49,10 @@ def key_lines(text: str, depth: int) -> dict[KeyPath, int]:
     lines: dict[KeyPath, int] = {}
     table: KeyPath = ()
     for number, statement in _statements(text):
-        is_header = statement.lstrip().startswith("[")
+        first = statement.lstrip()[:1]
+        if first in ("", "#"):
+            continue
+        is_header = first == "["
         paths = list(_paths(() if is_header else table, tomllib.loads(statement), depth))
         if is_header:
             table = paths[-1]

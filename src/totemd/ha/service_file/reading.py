@@ -12,17 +12,16 @@ from totemd.errors import OperatorError, printable
 from totemd.ha.core.model.definitions import validate_name
 from totemd.ha.core.model.memory import parse_mib
 from totemd.ha.core.model.warning_kinds import is_momentary
-from totemd.ha.service_file.lines import KeyPath, key_lines
+from totemd.ha.service_file.lines import KeyPath, excess, key_lines
 from totemd.ha.service_file.writing import ACKNOWLEDGE, EXCERPT_LINE, FIRST_LINE, LAST_LINE, TABLE
 from totemd.ha.settings import BLANK, BY_KEY, SETTINGS, Kind, Setting, Settings, canonical, with_implied, with_values
-from totemd.limits import SERVICES_MAX
+from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICES_MAX
 from totemd.ownership.rules import TIME_MIN_S
 from totemd.record import record
 from totemd.written import decode_text
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 LINE_LENGTH_MAX: Final = 12_000
-"""The memory that tomllib needs grows with the square of a dotted key's length."""
 ERRORS_MAX: Final = 20
 
 _KEYS: Final = {
@@ -136,6 +135,8 @@ def _load(text: str, source: str) -> dict[str, Any]:
             raise refusal(number, f"a line can have at most {LINE_LENGTH_MAX} characters")
     if lines.count(FIRST_LINE) > lines.count(LAST_LINE):
         raise refusal(len(lines), f'the exported file seems cut off; if it is complete, add the line "{LAST_LINE}"')
+    if found := excess(text):
+        raise refusal(*found)
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -229,6 +230,8 @@ def _key(word: str) -> str:
 
 def _warnings(value: object) -> tuple[str, ...]:
     warnings = _items(value, (str,))
+    if len(set(warnings)) > SERVICE_ACKNOWLEDGED_MAX:
+        raise InvalidDocument(f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
     for warning in filter(is_momentary, warnings):
         raise InvalidDocument(f"{warning} concerns one incident; accept it with `totemctl service acknowledge`")
     return warnings

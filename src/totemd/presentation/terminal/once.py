@@ -7,6 +7,7 @@ import time
 from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, redirect_stdout, suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from totemd.errors import TotemdError, printable
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
 FRESH_S: Final = 1.0
 """How long a command waits for the daemon to note an id that nobody can have used before."""
 OUTPUT_MAX: Final = 16 * 1024 * 1024
+DIGEST_BYTES_MAX: Final = 256 * 1024 * 1024
+"""A larger input is identified by its size and its ends. A backup has its version or checksum there."""
+_END_BYTES: Final = 1024 * 1024
 _SECRET: Final = r"totemd[a-z]?1-"
 """The prefix of tokens and tickets."""
 
@@ -52,11 +56,15 @@ def _input_digest(arguments: Namespace) -> list[str]:
     """Return the digest of the file in the argument that `reads` names. A pipe cannot be read twice, so it has none."""
     path = vars(arguments).get(vars(arguments).get("reads", ""))
     if path and path != "-" and os.path.isfile(path):
-        from hashlib import file_digest
+        from hashlib import file_digest, sha256
 
         # The command reports an unreadable file.
         with suppress(OSError), open(path, "rb") as file:
-            return [file_digest(file, "sha256").hexdigest()]
+            size = os.fstat(file.fileno()).st_size
+            if size <= DIGEST_BYTES_MAX:
+                return [file_digest(file, "sha256").hexdigest()]
+            ends = [os.pread(file.fileno(), _END_BYTES, offset) for offset in (0, size - _END_BYTES)]
+            return [str(size), sha256(b"".join(ends)).hexdigest()]
     return []
 
 
@@ -66,12 +74,17 @@ class Once(ExitStack):
     def __init__(self, arguments: Namespace, words: Sequence[str]) -> None:
         super().__init__()
         self._arguments = arguments
-        self._request = _request(words, vars(arguments).get("command", ())) + _input_digest(arguments)
+        self._words = _request(words, vars(arguments).get("command", ()))
         self._task: Task | None = None
         self._output = _Copy()
         self._needs_id = arguments.change_id is None
         self._shows_id = self._needs_id and not arguments.json and sys.stderr.isatty()
         self._socket_is_store = arguments.first_word in ("files", "lock")
+
+    @cached_property
+    def _request(self) -> list[str]:
+        # Not computed earlier, so that a command can refuse its input without it being read.
+        return self._words + _input_digest(self._arguments)
 
     def run(self, command: Callable[[], int]) -> int:
         """Run the command unless it is a repeat, and return its exit status."""

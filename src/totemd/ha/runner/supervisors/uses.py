@@ -24,7 +24,11 @@ from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.state_files import names_in, text_of
 from totemd.ha.runner.units import Unit
 from totemd.host import netlink
+from totemd.host.bounded_files import read_bounded
 from totemd.host.processes import cgroup_processes
+
+_DOMAIN_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The size of a libvirt guest's XML file. libvirt accepts no longer text."""
 
 SOCKETS: Final = {
     "/run/docker.sock": "docker",
@@ -129,7 +133,8 @@ def read(unit: Unit) -> Reading:
         names = [f"{kind}:{values.get('name', resource.name)}"]
     elif kind == "VirtualDomain" and values.get("hypervisor", "") in ("", "qemu:///system"):
         # A missing file may be on the service's disk, and must not cost an earlier claim.
-        text = re.sub(r"(?s)<!--.*?-->", "", Path(values.get("config", "")).read_text(errors="replace"))
+        domain = read_bounded(Path(values.get("config", "")), _DOMAIN_BYTES_MAX).decode(errors="replace")
+        text = re.sub(r"(?s)<!--.*?(?:-->|\Z)", "", domain)
         names = [f"libvirt:{name}" for name in re.findall(r"<name>([^<]+)</name>", text)[:1]]
     elif kind not in ("VirtualDomain", "docker-compose"):
         return Reading()

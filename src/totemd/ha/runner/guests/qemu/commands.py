@@ -4,6 +4,7 @@ import os
 import signal
 import sys
 from argparse import Namespace
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from importlib import import_module
 from pathlib import Path
@@ -20,6 +21,7 @@ from totemd.presentation.terminal.command import print_json
 from totemd.presentation.terminal.command_line import EXIT_OK, WrongUsage
 from totemd.presentation.terminal.operations import local_session
 
+LINE_MAX: Final = 1024 * 1024
 _LEAVING: Final = ("q", "quit", "exit")
 """QEMU's own `quit` would cut the guest's power."""
 
@@ -68,11 +70,18 @@ def use_monitor(arguments: Namespace) -> int:
     elif sys.stdin.isatty():
         _prompt(arguments, directory)
     else:
-        for line in filter(None, map(str.strip, sys.stdin)):
+        for line in filter(None, _given_lines()):
             if line in _LEAVING:
                 break
             _show(arguments, monitor.execute(directory, line))
     return EXIT_OK
+
+
+def _given_lines() -> Iterator[str]:
+    while line := sys.stdin.readline(LINE_MAX + 1):
+        if len(line) > LINE_MAX:
+            raise OperatorError(f"the command is too long: a line can have at most {LINE_MAX} characters")
+        yield line.strip()
 
 
 def _treat_as_interrupt(stack: ExitStack) -> None:

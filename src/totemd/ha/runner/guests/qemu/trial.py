@@ -143,7 +143,7 @@ class Rewriter:
     def _disk(self, option: str, value: str) -> str:
         value = re.sub(r'(auto-read-only(?:=|":\s*))\w+', r"\1true", value)
         if value.startswith("{"):
-            with suppress(ValueError):
+            with suppress(ValueError, RecursionError):
                 return json.dumps(json.loads(value) | {"auto-read-only": True})
         found = re.search(f"(?:^|,)file=({options.VALUE})", value)
         if option == "drive" and found and found[1].startswith(self._absent) and "pflash" not in value:
