@@ -74,6 +74,21 @@ def test_the_descendants_of_a_revoked_token_end_unless_they_are_kept(steps):
     assert [cluster.valid(nodeid) for nodeid in NODES] == [expected] * 3
 
 
+def test_a_revocation_covers_the_descendants_of_each_token_with_that_name():
+    cluster = TokenTables(NODES)
+    cluster.form(NODES)
+    tokens = cluster.nodes[1]
+    create = partial(tokens.create, role="admin", ttl_s=None, done=lambda _: None, session=False)
+    create(digest("former"), "deploy")
+    create(digest("child"), "child", parent=digest("former"))
+    tokens.revoke("deploy", lambda _: None, descendants=False)
+    create(digest("present"), "deploy")
+    create(digest("second child"), "second", parent=digest("present"))
+    tokens.revoke("deploy", lambda _: None)
+    cluster.settle()
+    assert not cluster.valid(2)
+
+
 def issuer_of(cluster, state_dir, nodeid=3):
     return Invitations(
         state_dir,
@@ -123,15 +138,40 @@ def test_an_absent_issuer_revokes_a_ticket_when_it_returns(tmp_path, how):
     assert [issued.revoked for issued in issuer().tickets.all()] == [True, how == "all", False]
 
 
-def test_a_revoked_ticket_does_not_return_with_its_issuers_old_disk(tmp_path):
+def states(issuer, cluster):
+    return [issued.state(int(cluster.now)) for issued in issuer.tickets.all()]
+
+
+@pytest.mark.parametrize("how", ["id", "all"])
+def test_a_revoked_ticket_does_not_return_with_its_issuers_old_disk(tmp_path, tmp_path_factory, how):
     cluster = TokenTables(NODES)
     cluster.form(NODES)
+    other_issuer = issuer_of(cluster, tmp_path_factory.mktemp("other"), 2)
+    trio.run(other_issuer.invite, "sea", 9000, None, 1)
     ticket = trio.run(issuer_of(cluster, tmp_path).invite, "sea", 9000, None, 1)
     old_disk = shutil.copytree(tmp_path, tmp_path / "old")
-    trio.run(issuer_of(cluster, tmp_path).revoke, ticket.ident)
+    trio.run(issuer_of(cluster, tmp_path).revoke, ticket.ident if how == "id" else how)
     cluster.settle()
     # Node 1 knows only what it was told.
-    assert [issued.revoked for issued in issuer_of(cluster, old_disk, 1).tickets.all()] == [True]
+    assert states(issuer_of(cluster, old_disk, 1), cluster) == ["revoked"]
+    assert states(other_issuer, cluster) == ["open"]
+
+
+def test_a_ticket_ends_for_good_once_all_its_joins_are_complete(tmp_path):
+    cluster = TokenTables(NODES)
+    cluster.form(NODES)
+    issuer = issuer_of(cluster, tmp_path)
+    ticket = trio.run(partial(issuer.invite, "sea", 9000, None, 1, uses=2))
+    old_disk = shutil.copytree(tmp_path, tmp_path / "old")
+    first, second = b"1" * 16, b"2" * 16
+    for uuid in (first, second):
+        issuer.tickets.use(ticket.digest, uuid)
+    for uuid, on_old_disk in ((first, "open"), (second, "revoked")):
+        issuer.tickets.complete(ticket.digest, uuid)
+        cluster.nodes[3].watch_clock()
+        cluster.settle()
+        assert states(issuer, cluster) == ["used"]
+        assert states(issuer_of(cluster, old_disk, 1), cluster) == [on_old_disk]
 
 
 def test_the_bound_on_revocations_revives_no_ticket():
@@ -174,7 +214,9 @@ def test_connections_end_with_their_token_and_a_successor_stays_only_on_request(
     world.client().ask("token_revoke", name="old", descendants=False)
     assert "revoked" in old.session.closing
     assert [token["name"] for token in new.ok("token_list", descendants_of="old")["tokens"]] == ["new"]
+    assert [token["name"] for token in new.ok("token_list")["tokens"] if token["orphan"]] == ["new"]
     world.client().ask("token_revoke", name="old")
+    assert not any(token["orphan"] for token in world.client().ok("token_list")["tokens"])
     assert "revoked" in new.session.closing
 
 

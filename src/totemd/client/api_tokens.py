@@ -23,6 +23,8 @@ class ApiToken:
     expires: int | None
     session: bool
     """Whether the token is valid only on this node, until its daemon restarts."""
+    orphan: bool = False
+    """In a list: whether the token is valid, although it descends from a revoked one."""
 
 
 def token_create(name: str, role: str, ttl_s: int | None = None, *, session: bool = False) -> Request[str]:

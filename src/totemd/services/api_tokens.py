@@ -228,6 +228,11 @@ class ApiTokens:
         ancestors = [token.digest for token in self.named(name)]
         return [self._tokens[digest] for digest in self.derived.descendants(ancestors, self._tokens)]
 
+    def orphans(self) -> set[bytes]:
+        """Return the hashes of the valid tokens that descend from a revoked one."""
+        valid = [token.digest for token in self._tokens.values() if self.state(token) == "valid"]
+        return set(self.derived.descendants([token.digest for token in self._revoked()], valid))
+
     def limit_lifetime(self, token: StoredToken, ttl_s: int) -> int:
         """Return `ttl_s`, or the time until the valid `token` expires if that is shorter."""
         if not token.expires:
@@ -304,6 +309,11 @@ class ApiTokens:
     def revoke_ticket(self, ident: str, done: Done) -> None:
         """Record the revocation of a join ticket, or of "all", for issuers that are absent."""
         self._change([], [self._ticket_revocation(ident)], done)
+
+    def record_ended_tickets(self, idents: list[str]) -> None:
+        """Have all nodes remember that tickets of this node have ended, in case its disk is rolled back."""
+        if idents:
+            self._change([], [self._ticket_revocation(ident) for ident in idents], lambda error: None)
 
     def _ticket_revocation(self, ident: str) -> Fact:
         # The time keeps the number ahead of revocations that this node has missed.

@@ -9,8 +9,12 @@ import pytest
 
 from totemd.admin.nodes import tickets, tokens
 from totemd.admin.session import Session
+from totemd.client.blocking import connect
+from totemd.client.requests import Request
 from totemd.daemon.managed.node_files import load_identity
+from totemd.managed.join.issued_tickets import TICKETS_FILE
 from totemd.seal.keys import KeyRing
+from totemd.services.token_migrations import decode_any_table
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback import Witness, settled, ticket, wait_for_state
 from totemd_lab.waiting import wait_for
@@ -59,6 +63,7 @@ def test_tickets_end_with_their_token_and_any_node_revokes_them(lab):
     first.ctl("token", "revoke", "web-ann")
 
     assert "remain valid: helper" in second.ctl("token", "revoke", "visitor", "--keep-descendants").stderr
+    assert "still valid: helper" in second.ctl("token", "list").stderr
     assert "Revoked token helper" in second.ctl("token", "revoke", "visitor").stdout
     assert "on returning" in first.run("invite", "--revoke", by_id, status=1)
     third.start()
@@ -73,6 +78,29 @@ def test_tickets_end_with_their_token_and_any_node_revokes_them(lab):
     third.start()
     lab.wait_quorate([first, second, third])
     assert set(states(first).values()) == {"revoked"}
+
+
+def test_a_used_ticket_does_not_return_with_its_issuers_old_disk(lab):
+    (hake,) = lab.form("hake")
+    text = ticket(hake)
+    (ident,) = states(hake)
+    unused = (hake.state / TICKETS_FILE).read_bytes()
+    ling = lab.add("ling", 2)
+    ling.join(text)
+    settled([hake, ling])
+
+    def is_known():
+        with connect(ling.socket) as daemon:
+            table = daemon.call(Request("token_export", {}, lambda reply: decode_any_table(reply["table"])))
+        return any(fact.subject == ident.encode() for fact in table.facts)
+
+    wait_for("the other node knows of the use", is_known, 30)
+    assert states(hake) == {ident: "used"}
+    hake.stop()
+    (hake.state / TICKETS_FILE).write_bytes(unused)
+    hake.start()
+    settled([hake, ling])
+    assert states(hake) == {ident: "revoked"}
 
 
 def test_a_rotation_shuts_out_old_disks_unless_a_node_is_absent(lab):

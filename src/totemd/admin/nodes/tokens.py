@@ -75,7 +75,13 @@ def create_token(
 @operation(Declaration("List the tokens", "token list", route="GET /tokens", right="token_list"))
 def list_tokens(session: Session) -> Tokens:
     """List the API tokens, without their secrets."""
-    return Tokens(session.daemon.token_list())
+    tokens = session.daemon.token_list()
+    if orphans := ", ".join(token.name for token in tokens if token.orphan):
+        session.warn(
+            f"these tokens descend from a revoked token, and are still valid: {orphans}. "
+            "Unless they are its intended successors, revoke them"
+        )
+    return Tokens(tokens)
 
 
 @operation(

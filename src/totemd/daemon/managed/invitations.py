@@ -95,7 +95,10 @@ class Invitations:
             self._follow_tokens()
 
     def _follow_tokens(self) -> None:
-        """Revoke the tickets whose API token has ended, or that were revoked while this node was away."""
+        """Revoke the tickets whose API token has ended, or that were revoked while this node was away.
+
+        Also tell the other nodes of the tickets that are used up. This runs every few seconds.
+        """
         tokens = self._tokens
         assert tokens is not None
 
@@ -109,6 +112,7 @@ class Invitations:
             self._unsaved.set()
             self._notify()
         self._follow_clock(tokens)
+        tokens.record_ended_tickets([ticket.ident for ticket in self.tickets.take_spent()])
 
     def _follow_clock(self, tokens: ApiTokens) -> None:
         for digest, grant in list(tokens.grants.tickets.items()):
@@ -224,9 +228,8 @@ class Invitations:
                 f'this node did not issue ticket "{ident}"; revoke it on the node that issued it. '
                 "To list a node's tickets: totemctl cluster invite --list"
             )
-        if self._tokens is not None and revoked:
-            # The other nodes remember it too, in case this node's disk is rolled back.
-            self._tokens.revoke_ticket(ident, lambda error: None)
+        if self._tokens is not None:
+            self._tokens.record_ended_tickets([ticket.ident for ticket in revoked])
         self._notify()
         await self.store()
         return revoked

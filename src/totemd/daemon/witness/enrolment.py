@@ -129,6 +129,7 @@ class WitnessEnroller:
             return Refused("busy", (explained(outcome, self._name_of),))
         if not outcome.accepted:
             raise OperatorError(explained(outcome, self._name_of))
+        self._invitations.tickets.complete(ticket.digest, hello.witness_id)
         return Welcome()
 
     async def _record_use(self, hello: WitnessHello, ticket: IssuedTicket, reply: Message) -> None:

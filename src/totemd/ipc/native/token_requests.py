@@ -170,7 +170,9 @@ def _list(services: Services, client: Client, ident: int, given: Arguments) -> o
     tokens = _tokens(services)
     ancestor = given["descendants_of"]
     listed = tokens.descendants(ancestor) if ancestor else tokens.all()
-    return {"tokens": [_describe(tokens, each) for each in sorted(listed, key=lambda each: each.created)]}
+    listed.sort(key=lambda each: each.created)
+    orphans = tokens.orphans()
+    return {"tokens": [_describe(tokens, each) | {"orphan": each.digest in orphans} for each in listed]}
 
 
 def _export(services: Services, client: Client, ident: int, given: Arguments) -> object:

@@ -135,6 +135,8 @@ class Tickets:
     def __init__(self) -> None:
         self._tickets: dict[bytes, IssuedTicket] = {}
         self._ages = Ages[bytes]()
+        self._completed: dict[bytes, set[bytes]] = {}
+        """By the ticket's hash, the users whose join is complete."""
         # Another join with the same key or ticket must wait.
         self.busy: set[bytes] = set()
         """The public keys and ticket hashes of the nodes that are being added to the cluster right now.
@@ -163,6 +165,22 @@ class Tickets:
         known = self._tickets.get(digest)
         if known is not None and uuid not in known.users:
             self._tickets[digest] = known.with_users((*known.users, uuid))
+
+    def complete(self, digest: bytes, uuid: bytes) -> None:
+        """Record that the join of node `uuid` with this ticket has succeeded."""
+        self._completed.setdefault(digest, set()).add(uuid)
+
+    def take_spent(self) -> list[IssuedTicket]:
+        """Return, once each, the used tickets that no failing join can make usable again."""
+        spent = []
+        for digest, completed in list(self._completed.items()):
+            ticket = self._tickets.get(digest)
+            if ticket is None:
+                del self._completed[digest]
+            elif ticket.used_by is not None and completed.issuperset(ticket.users):
+                del self._completed[digest]
+                spent.append(ticket)
+        return spent
 
     def release(self, uuid: bytes, *, aborted: bool = False) -> None:
         """Make a join ticket usable again after node `uuid` has failed to join with it.

@@ -191,6 +191,8 @@ class Sponsor:
         if self._state is _SponsorState.REPORT and isinstance(message, Report):
             return self._handle_report(message)
         if self._state is _SponsorState.STORED and isinstance(message, Stored):
+            assert self._hello is not None
+            self._tickets.complete(secret_digest(self._hello.secret), self._hello.uuid)
             self._state = _SponsorState.DONE
             return [Send(Welcome()), Close()]
         return self._refuse("protocol", f"unexpected {type(message).__name__} message")
