@@ -215,6 +215,15 @@ def test_an_import_brings_back_neither_a_replaced_authority_nor_remote_access(si
     assert SETTINGS not in [entry.path for entry in site.files.list(whole=True)]
 
 
+def test_an_upload_of_a_directory_brings_back_no_replaced_authority(site, tmp_path):
+    old = tmp_path / "old" / AUTHORITY.lstrip("/")
+    old.parent.mkdir(parents=True)
+    old.write_bytes(b"the replaced authority")
+    wanted = site.files.get(AUTHORITY).data
+    assert ctl.main(["files", "put", "-r", AUTHORITY.rpartition("/")[0], str(old.parent)]) == 0
+    assert site.files.get(AUTHORITY).data == wanted
+
+
 def test_a_session_is_valid_on_all_nodes_until_logout_or_revocation(site):
     first = site.serve(0)
     site.serve(1)

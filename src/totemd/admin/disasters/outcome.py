@@ -68,7 +68,11 @@ class Outcome:
             )
             self.problems.append(Problem("firewall", f"The firewall is disabled, because {firewall.obstacle}", remedy))
         if rules := "; ".join(firewall.added_rules):
-            text = f"The firewall's ruleset could have shut you out here, so these rules were added: {rules}"
+            text = (
+                f"The firewall's ruleset could have shut you out here, so these rules were added: {rules}. On every "
+                "node, they admit each client that was connected to sshd, logged in or not; or everyone, if they name "
+                "no address. Admit your other ways to the nodes before more hosts join"
+            )
             self.problems.append(Problem("firewall", text, _EDIT_RULESET))
         try:
             self._check()

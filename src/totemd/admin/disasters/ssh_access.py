@@ -53,22 +53,25 @@ def missing_rules(compiled: Compiled, present: Iterable[Login], *, is_same_site:
     present = [login for login in present if login.port in compiled.filtered_ssh_ports and not login.client.is_loopback]
     if not present and not is_same_site:
         # Nothing tells from where the administrator will come. ssh then stays as open as it is on this fresh host.
-        return [f"{ssh_match(port, is_input=True)} accept" for port in compiled.filtered_ssh_ports]
+        closed = [port for port in compiled.filtered_ssh_ports if not _admits(compiled, port)]
+        return [f"{ssh_match(port, is_input=True)} accept" for port in closed]
     rules = set()
     for login in present:
-        if not _is_admitted(compiled, login):
+        # At a new site, the hosts that join later have addresses that the ruleset may not know.
+        if not _admits(compiled, login.port, login.client, login.server if is_same_site else None):
             family = "ip" if login.client.version == 4 else "ip6"
             rules.add(f"{family} saddr {login.client} {ssh_match(login.port, is_input=True)} accept")
     return sorted(rules)
 
 
-def _is_admitted(compiled: Compiled, login: Login) -> bool:
-    values = {PORT: login.port, ADDRESS: int(login.server), CLIENT: int(login.client)}
-    place = box({coordinate: (value, value) for coordinate, value in values.items()})
+def _admits(compiled: Compiled, port: int, client: Address | None = None, server: Address | None = None) -> bool:
+    """Return whether such a connection certainly succeeds. None stands for every address."""
+    values = {PORT: port, CLIENT: client, ADDRESS: server}
+    place = box({coordinate: (int(value), int(value)) for coordinate, value in values.items() if value is not None})
     sets = Algebra()
     try:
-        verdict = judge(compiled.table, login.client.version)
-        return bool(sets.both(place, verdict.admitted)) and not sets.both(place, verdict.refused)
+        verdicts = [judge(compiled.table, version) for version in ((4, 6) if client is None else (client.version,))]
+        return all(sets.both(place, one.admitted) and not sets.both(place, one.refused) for one in verdicts)
     except TooComplex:
         return False
 

@@ -263,7 +263,7 @@ def _options(arguments: Namespace) -> str:
 def _describe(preview: Preview) -> Iterator[str]:
     yield f"The cluster continues with {', '.join(preview.survivors)}."
     losses = list(_losses(preview))
-    yield "It gives up:" if losses else "It gives up nothing, and only raises the fencing tokens."
+    yield "It gives up:" if losses else "It gives up no data, and raises the fencing tokens."
     yield from (f"  {loss}" for loss in losses)
     if preview.moved_services:
         yield f"These services move from the lost nodes: {abbreviated(preview.moved_services)}."
