@@ -88,7 +88,8 @@ CALLS: list[tuple[Call, str, Frame, Frame, object]] = [
         REFUSED,
     ),
     (lambda c: c.config_rollback(6), "config_rollback", {"version": 6}, OUTCOME, REFUSED),
-    (lambda c: c.config_rotate_key(), "config_rotate_key", {}, OUTCOME, REFUSED),
+    (lambda c: c.config_rotate_key(), "config_renew_keys", {"without": "", "forget_removed": False}, OUTCOME, REFUSED),
+    (lambda c: c.config_rotate_key(cluster_key_only=True), "config_rotate_key", {}, OUTCOME, REFUSED),
 ]
 
 

@@ -19,7 +19,7 @@ import pytest
 import totemd.client
 from totemd.client import Client, Group, blocking, records
 from totemd.client.blocking import BlockingClient, BlockingGroup
-from totemd.client.requests import Request
+from totemd.client.requests import Request, config_rotate_key
 from totemd.ipc.native.requests import REQUESTS
 from worlds.node_world import World
 
@@ -41,7 +41,7 @@ NO_METHOD = {
     "cpg_leave": "the end of a group's `with`",
     "cpg_multicast": "Group.multicast and Group.post",
     "cluster_revoke_later": "only the operation that revokes tickets sends it",
-    "config_renew_keys": "only the operation that rotates keys sends it, after its checks",
+    "config_renew_keys": "config_rotate_key sends it by default",
     "cluster_shutdown": "only `totemctl cluster shutdown` sends it",
     "history_note": "only the file store and the service runner send it",
     "lease_poll": "only the service runner and leader elections send it",
@@ -169,7 +169,7 @@ def sent_by(method: Callable[..., Any]) -> Request[Any]:
     return sent.value.request
 
 
-@pytest.mark.parametrize("name", [name for name in METHODS if name not in SUBSCRIBING])
+@pytest.mark.parametrize("name", [name for name in METHODS if name not in (*SUBSCRIBING, "config_rotate_key")])
 def test_methods_send_the_arguments_in_the_request_table(name: str, monkeypatch) -> None:
     monkeypatch.setattr("os.urandom", bytes)
     request = sent_by(getattr(Mute(), name))
@@ -177,6 +177,13 @@ def test_methods_send_the_arguments_in_the_request_table(name: str, monkeypatch)
     assert OTHER_NAMES.get(request.do, request.do) == name
     known = {argument.name: argument.required for argument in REQUESTS[request.do].arguments}
     assert {word for word, required in known.items() if required} <= set(request.arguments) <= set(known)
+
+
+@pytest.mark.parametrize(("cluster_key_only", "name"), [(False, "config_renew_keys"), (True, "config_rotate_key")])
+def test_a_rotation_sends_one_of_two_requests(cluster_key_only: bool, name: str) -> None:
+    request = config_rotate_key(cluster_key_only=cluster_key_only)
+    assert request.do == name
+    assert set(request.arguments) == {argument.name for argument in REQUESTS[name].arguments}
 
 
 def classes_in(kind: Any) -> Iterator[type]:

@@ -515,11 +515,20 @@ def config_rollback(version: int | None = None) -> Request[ChangeOutcome]:
     return Request("config_rollback", {"version": version}, config_records.decode_outcome)
 
 
-def config_rotate_key() -> Request[ChangeOutcome]:
+def config_rotate_key(
+    *, without: str = "", forget_removed: bool = False, cluster_key_only: bool = False
+) -> Request[ChangeOutcome]:
     """Switch the ring to a new encryption key, which is distributed to all nodes automatically. No message is lost.
 
-    The nodes keep their own keys, as with `totemctl cluster rotate-key --cluster-key-only`.
+    The nodes get new keys of their own too, which shuts out their old disks, and all join tickets are revoked. If that
+    is impossible, for example with a witness or an absent node, the request is refused with the reason.
+    The arguments are the options of `totemctl cluster rotate-key`; `without` has names, separated by commas.
     """
+    if not cluster_key_only:
+        arguments = {"without": without, "forget_removed": forget_removed}
+        return Request("config_renew_keys", arguments, config_records.decode_outcome)
+    if without or forget_removed:
+        raise ValueError("cluster_key_only excludes without and forget_removed")
     return Request("config_rotate_key", {}, config_records.decode_outcome)
 
 

@@ -418,7 +418,21 @@ def test_progress_of_each_node_is_shown(run: Run, daemon: FakeDaemon, capsys: py
         "Version 8, prepared by n1, n3, waiting for n2.\n"
         "Configuration version 8 is active on all members.\n"
         "Confirmed: the cluster has quorum with the new configuration.\n"
+        "Only the cluster's key is new. Old disks and snapshots of the nodes are not shut out.\n"
     )
+
+
+@pytest.mark.parametrize("options", [(), ("--node-keys",), ("--without", "n3"), ("--forget-removed",)])
+def test_only_a_plain_rotation_settles_for_the_cluster_key(
+    run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str], options: tuple[str, ...]
+) -> None:
+    daemon.on("config_renew_keys", FakeRefusal("failed_operation", "there is a witness"))
+    daemon.on("config_rotate_key", ACCEPTED)
+    daemon.on("config_show", {**SHOWN, "version": 8, "committed_version": 8})
+    assert run("rotate-key", *options) == (1 if options else 0)
+    told = capsys.readouterr()
+    assert "there is a witness" in told.err
+    assert told.out.endswith("are not shut out.\n") == (not options)
 
 
 def test_rollback(run: Run, daemon: FakeDaemon) -> None:

@@ -10,7 +10,7 @@ from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.secrets import with_secrets
 from totemd.admin.session import Session
 from totemd.client import requests
-from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry, decode_outcome
+from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.client.errors import Refused
 from totemd.config.parser import parse, value_of
 from totemd.errors import ConfigError
@@ -237,11 +237,8 @@ def rotate_key(
         if needs_renewal:
             raise CommandError("--cluster-key-only excludes --node-keys, --without and --forget-removed", "usage")
         return _rotate_cluster_key(session)
-    request = requests.Request(
-        "config_renew_keys", {"without": without, "forget_removed": forget_removed}, decode_outcome
-    )
     try:
-        change = proposals.propose(session, request)
+        change = proposals.propose(session, requests.config_rotate_key(without=without, forget_removed=forget_removed))
     except Refused as refusal:
         if needs_renewal or refusal.code != "failed_operation":
             raise
@@ -263,4 +260,4 @@ def rotate_key(
 
 
 def _rotate_cluster_key(session: Session) -> Rotation:
-    return proposals.propose(session, requests.config_rotate_key()).extended(Rotation)
+    return proposals.propose(session, requests.config_rotate_key(cluster_key_only=True)).extended(Rotation)

@@ -162,6 +162,8 @@ def run_change(
         print(outcomes.CONFIRMED)
     if result.confirmed and not arguments.json:
         print_restart_notice(result)
+    if isinstance(result, versions.Rotation) and not result.node_keys and not arguments.json:
+        print("Only the cluster's key is new. Old disks and snapshots of the nodes are not shut out.")
     return EXIT_OK if result.confirmed else NOT_QUORATE
 
 
