@@ -12,7 +12,7 @@ from totemd_lab.namespaces import LabMaker
 from totemd_lab.places import SLOWNESS
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 PATIENT = RingSettings(totem={"fail_recv_const": "10000000"})
 """Settings that tolerate, for a long time, a member that receives only the token."""
@@ -23,6 +23,7 @@ def texts(group: blocking.BlockingGroup, count: int, timeout_s: float) -> list[b
     return [message.data for message in deliveries(group, count, timeout_s)]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("kinds", ["TTC", "CTT", "TTT"])
 @again_when_a_real_node_aborts
 def test_safe_waits_for_the_slowest_member(make_lab: LabMaker, kinds: str) -> None:
