@@ -291,6 +291,8 @@ class Member:
     def messages_delivered(self, sender: NodeId, bodies: list[bytes]) -> bool:
         return False
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None: ...
+
     def membership_changed(self, change: RingMembership) -> None:
         if change.kind is MembershipKind.REGULAR:
             self.seq, self.synchronized, self.barriers = change.ring.seq, False, set()

@@ -287,8 +287,8 @@ MUTATIONS = (
     Mutation(
         "SAFE is treated as AGREED",
         totem.ordering.delivery.deliver,
-        "message.guarantee == GUARANTEE_SAFE or",
-        "False or",
+        "message.guarantee == GUARANTEE_SAFE and",
+        "False and",
         ("safe delivery",),
     ),
     Mutation(
@@ -829,7 +829,7 @@ MUTATIONS = (
     ),
     Mutation(
         "SAFE messages do not wait for the transitional membership",
-        old_ring.deliver_in_old_configuration,
+        old_ring._deliver_up_to,
         "message.guarantee == GUARANTEE_SAFE and",
         "False and",
         ("safe delivery",),
@@ -926,7 +926,7 @@ MUTATIONS = (
     Mutation(
         "departing members are not announced",
         services.cpg.service.Cpg._announce_departures,
-        "if not self._lost:",
+        "if not self._lost and not self._departing:",
         "if True:",
         ("change comes first",),
         schedule="planted/sequencer-cut-off.txt",

@@ -174,6 +174,8 @@ class RingMember(Member):
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
         self.heard(sender, payload)
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None: ...
+
     def membership_changed(self, change: RingMembership) -> None:
         self.say(configuration_line(change))
 

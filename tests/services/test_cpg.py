@@ -640,3 +640,28 @@ def test_departures_precede_the_last_messages_except_for_libcpg_and_the_stores(p
     assert story(library) == story(store) == ["message", "message", ([*here, 4, 5], [], []), "message", gone]
     assert story(silent) == [([1], [], [4])]
     assert story(untouched) == ["message"]
+
+
+def test_members_depart_before_the_transitional_configuration_and_leave_only_after_it() -> None:
+    """The old ring's last messages can complete its synchronization, which must do the same as on other nodes."""
+    cluster = CpgCluster(2)
+    cpg = cluster.cpg(1)
+    client = cluster.joined(1, b"g", 1)
+    cluster.joined(2, b"g", 2)
+    client.take()
+
+    def changes_at_a_message() -> list[object]:
+        cpg.receive(wire.CpgFunction.MCAST, 1, wire.encode_mcast(wire.Mcast(b"g", 1, 1, 0, b"x")))
+        changes = [event for event in client.take() if isinstance(event, CpgMembershipChanged)]
+        return [([each.pid for each in event.departing], event.left) for event in changes]
+
+    cluster.form({1, 2})
+    cpg.members_departing((2,))
+    cluster.settle()
+    assert changes_at_a_message() == [([2], ())]
+    cluster.form({1}, {2})
+    cluster.settle()
+    cluster.form({1, 2})
+    cluster.settle()
+    client.take()
+    assert changes_at_a_message() == []

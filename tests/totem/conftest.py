@@ -57,6 +57,8 @@ class Member:
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
         self.log.append((sender, payload))
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None: ...
+
     def membership_changed(self, change: RingMembership) -> None:
         self.log.append(change)
 

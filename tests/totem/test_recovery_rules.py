@@ -176,8 +176,12 @@ def test_a_recovery_without_progress_for_two_token_timeouts_is_abandoned():
 
 
 def story(node):
-    return [int(arguments[1]) if name == "packet_delivered" else arguments[0].kind.value
-            for name, arguments in node.calls if name in ("packet_delivered", "membership_changed")]  # fmt: skip
+    words = {
+        "packet_delivered": lambda _, payload: int(payload),
+        "members_departing": lambda left: left,
+        "membership_changed": lambda change: change.kind.value,
+    }
+    return [words[name](*arguments) for name, arguments in node.calls if name in words]
 
 
 @pytest.mark.parametrize("is_interrupted", BOTH, ids=["at once", "after an aborted recovery"])
@@ -200,6 +204,7 @@ def test_old_messages_and_submissions_are_delivered_around_the_transitional_conf
         node.core.records.install(records if runs_totemd else records | {1: MemberRecord(frozenset(), {})})
         entries = {1: replace(COMPLETE, high_delivered=random.randint(0, 7)), 3: replace(STRANGER, high_delivered=7)}
         stable = entries[1].high_delivered if runs_totemd else 0
+        delivered = node.core.ordering.high_delivered
         node.receive(commit_to(node, entries))
         for message in [*recovered, *[mcast(8, ring=ring) for ring in OTHER_RINGS]]:
             recover(node, 1, message.raw)
@@ -224,7 +229,9 @@ def test_old_messages_and_submissions_are_delivered_around_the_transitional_conf
         senders = {message.seq: message.sender for message in known if message.guarantee != GUARANTEE_APPOINTMENT}
         unplaced = [packet.index for packet in pending if packet.index >= gap or senders.get(packet.index) != 1]
         assert story(node) == [
-            *[seq for seq in senders if seq < change],
+            *[seq for seq in senders if seq < change and seq <= max(stable, delivered)],
+            (3, 4),
+            *[seq for seq in senders if max(stable, delivered) < seq < change],
             "transitional",
             *[seq for seq in senders if change <= seq < gap],
             *[100 + index for index in unplaced],

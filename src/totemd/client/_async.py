@@ -196,8 +196,9 @@ class Group(Subscription[GroupEvent]):
     async def multicast(self, data: bytes, *, safe: bool = False) -> None:
         """Send `data` to all group members in total order.
 
-        With `safe`, the message is delivered only when the nodes of all members have received it. If a member's node is
-        lost before it confirms that, a `MembersChanged` without that member comes first.
+        With `safe`, a client gets the message only when the nodes of all members have received it. If a member's node
+        is lost before it confirms that, a `MembersChanged` without that member comes first. Clients of libcpg or of a
+        daemon with release 0.6.0 do not get that event, and corosync delivers the message without waiting.
 
         Returns when the daemon has queued the message. The call waits while the daemon's queue is full, so give it a
         deadline (asyncio.timeout, trio.fail_after). If the call is cancelled, the message may still be sent.
@@ -443,8 +444,7 @@ class Client(BaseClient):
     async def _post(self, group: Group, data: bytes, safe: bool) -> None:
         """Multicast `data` to `group` without waiting for the daemon to confirm that it is queued.
 
-        With `safe`, no member delivers the message until every node has received it. This method implements
-        `Group.post`.
+        This method implements `Group.post`.
         """
         if self._is_inherited():
             raise inherited()

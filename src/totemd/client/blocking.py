@@ -93,8 +93,9 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
     def multicast(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
         """Send `data` to all group members in total order.
 
-        With `safe`, the message is delivered only when the nodes of all members have received it. If a member's node is
-        lost before it confirms that, a `MembersChanged` without that member comes first.
+        With `safe`, a client gets the message only when the nodes of all members have received it. If a member's node
+        is lost before it confirms that, a `MembersChanged` without that member comes first. Clients of libcpg or of a
+        daemon with release 0.6.0 do not get that event, and corosync delivers the message without waiting.
 
         Returns when the daemon has queued the message. Blocks while the daemon's queue is full, and raises TryAgain
         after `timeout_s`.

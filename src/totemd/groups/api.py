@@ -57,6 +57,9 @@ class GroupsUpper(Protocol):
         Return False, without processing any of them, to have each passed to `message_delivered` instead.
         """
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None:
+        """Note that the next transitional configuration lacks `left`. Old messages may still come before it."""
+
     def membership_changed(self, change: RingMembership) -> None:
         """Handle a change of the ring's membership (a transitional or regular configuration)."""
 

@@ -258,6 +258,9 @@ class Groups:
             except BadPacket as error:
                 self.stats.dropped[error.reason] += 1
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None:
+        self._upper.members_departing(left)
+
     def membership_changed(self, change: RingMembership) -> None:
         if change.kind is MembershipKind.TRANSITIONAL:
             self._synchronized = False

@@ -1034,6 +1034,9 @@ class Node:
         self.traffic.received(_CPG, _CPG_MCAST, len(bodies))
         return True
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None:
+        self.cpg.members_departing(left)
+
     def membership_changed(self, change: RingMembership) -> None:
         self.context.synchronizing = True
         self.context.latest_members = change.members

@@ -12,6 +12,7 @@ class Upcalls:
     def connect(self, groups: Groups) -> None:
         """Route the Totem ring's message, token and membership callbacks to `groups` (corosync's totempg)."""
         self.packet_delivered = groups.packet_delivered
+        self.members_departing = groups.members_departing
         self.membership_changed = groups.membership_changed
         self.token_received = groups.token_received
         self.token_sent = groups.token_sent

@@ -52,6 +52,9 @@ class Upper(Protocol):
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
         """Handle the next packet in the total order."""
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None:
+        """Note that the next transitional configuration lacks `left`. Old messages may still come before it."""
+
     def membership_changed(self, change: RingMembership) -> None:
         """Handle a membership change at this position in the total order."""
 

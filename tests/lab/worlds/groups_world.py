@@ -78,6 +78,8 @@ class Recorder:
         self.messages += [(SERVICE_GROUP, sender, body) for body in bodies]
         return True
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None: ...
+
     def membership_changed(self, change: RingMembership) -> None:
         self.changes.append(change)
 

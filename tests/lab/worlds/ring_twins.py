@@ -28,6 +28,9 @@ class Recorder:
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
         self.calls.append(("packet_delivered", (sender, payload)))
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None:
+        self.calls.append(("members_departing", (left,)))
+
     def membership_changed(self, change: RingMembership) -> None:
         self.calls.append(("membership_changed", (change,)))
 

@@ -88,6 +88,8 @@ class Cpg:
         """The ring members at the last completed synchronization."""
         self._lost: frozenset[NodeId] = frozenset()
         """Those of them that have been missing from a transitional configuration since then."""
+        self._departing: frozenset[NodeId] = frozenset()
+        """The nodes that the coming transitional configuration lacks. A synchronization may complete before it."""
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
         self._round: Round | None = None
@@ -269,8 +271,7 @@ class Cpg:
     ) -> None:
         """Multicast one fragment of a large message to the process group of the client `endpoint`.
 
-        `total` is the whole message's size in bytes. With `safe`, the fragment is delivered only after every node has
-        received it.
+        `total` is the whole message's size in bytes. For `safe`, see `multicast`.
 
         Raise ServiceError with one of these codes:
 
@@ -553,7 +554,7 @@ class Cpg:
 
     def _announce_departures(self, group: bytes) -> None:
         """Before a message to `group`, tell its clients of departing members that they have not yet heard of."""
-        if not self._lost:
+        if not self._lost and not self._departing:
             return
         event = self._without_lost(CpgMembershipChanged(group, self._table.members(group), (), ()))
         for process in self._local.hearers(group):
@@ -562,10 +563,11 @@ class Cpg:
 
     def _without_lost(self, event: CpgMembershipChanged) -> CpgMembershipChanged:
         """Return `event` with the processes of lost nodes moved from `members` to `departing`."""
-        if not self._lost:
+        lost = self._lost | self._departing
+        if not lost:
             return event
-        members = tuple(member for member in event.members if member.nodeid not in self._lost)
-        departing = tuple(member for member in event.members if member.nodeid in self._lost)
+        members = tuple(member for member in event.members if member.nodeid not in lost)
+        departing = tuple(member for member in event.members if member.nodeid in lost)
         return CpgMembershipChanged(event.group, members, event.joined, event.left, departing)
 
     def _push_change(self, process: LocalProcess, event: CpgMembershipChanged) -> None:
@@ -575,10 +577,15 @@ class Cpg:
 
     # synchronization
 
+    def members_departing(self, left: tuple[NodeId, ...]) -> None:
+        """Note which nodes the ring is about to lose, so that clients hear of that before its remaining messages."""
+        self._departing = frozenset(left)
+
     def membership_changed(self, change: RingMembership) -> None:
         """Note which nodes are lost. Their processes leave the groups when synchronization completes."""
         if change.kind is MembershipKind.TRANSITIONAL:
             self._lost |= self._activated.difference(change.members)
+            self._departing = frozenset()
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         """Start synchronizing the process groups in a new ring, discarding the state of any aborted synchronization."""

@@ -28,11 +28,11 @@ def install_ring(core: Core) -> None:
     last_recovered, pending = old_ring.take_over_recovered(core)
     for own in core.sequencing.term.pending:
         core.ordering.note_ordered(own.outgoing)
-    contiguous = old_ring.deliver_in_old_configuration(core)
+    left = tuple(nodeid for nodeid in membership.memb if nodeid not in membership.trans)
+    contiguous = old_ring.deliver_in_old_configuration(core, left)
     if membership.has_left:
         # One of the old messages was a shutdown request.
         return
-    left = tuple(nodeid for nodeid in membership.memb if nodeid not in membership.trans)
     joined = tuple(nodeid for nodeid in membership.new_memb if nodeid not in membership.trans)
     cause = membership.cause
     by_node = rings.exclude_failed(core)

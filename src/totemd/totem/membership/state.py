@@ -86,7 +86,7 @@ class Recovery:
         """The largest set of members that come from the same old ring. In a merge, this is the biggest partition."""
         self.deliver_from: frozenset[NodeId] = frozenset()
         self.confirmed_up_to = 0
-        """The old ring's SAFE messages up to this number have reached all of its members."""
+        """A transitional member has delivered the old messages up to this number, so all had the SAFE ones."""
 
         # This node's member record
         self.introduction = b""

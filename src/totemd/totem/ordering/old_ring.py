@@ -41,16 +41,28 @@ def abort_recovery(core: Core) -> bool:
     return bool(pending)
 
 
-def deliver_in_old_configuration(core: Core) -> int:
-    """Deliver the old ring's messages that belong before the transitional configuration.
+def deliver_in_old_configuration(core: Core, left: tuple[NodeId, ...]) -> int:
+    """Deliver the old ring's messages that belong before the transitional configuration, which will lack `left`.
 
     Stop at the first missing message, or at the first SAFE message not known to have reached every member. Return the
     sequence number up to which no message is missing.
     """
     ordering = core.ordering
     contiguous = min(ordering.window.contiguous_from(ordering.high_delivered), ordering.old_high)
+    _deliver_up_to(core, min(contiguous, core.membership.recovery.confirmed_up_to))
+    if core.membership.has_left:
+        return contiguous
+    if left:
+        # The transitional configuration cannot come this early: the stores of all releases stop applying writes at it.
+        core.upper.members_departing(left)
+    _deliver_up_to(core, contiguous)
+    return contiguous
+
+
+def _deliver_up_to(core: Core, last: int) -> None:
+    ordering = core.ordering
     confirmed_up_to = core.membership.recovery.confirmed_up_to
-    while ordering.high_delivered < contiguous:
+    while ordering.high_delivered < last:
         message = ordering.window.get(ordering.high_delivered + 1)
         if message is None or (message.guarantee == GUARANTEE_SAFE and message.seq > confirmed_up_to):
             break
@@ -59,7 +71,6 @@ def deliver_in_old_configuration(core: Core) -> int:
             core.upper.packet_delivered(message.sender, message.payload)
         if core.membership.has_left:
             break
-    return contiguous
 
 
 def deliver_in_transitional_configuration(core: Core, contiguous: int, pending: list[Submission]) -> None:

@@ -113,16 +113,17 @@ def change_comes_first(chronicle: IndexedHistory, limits: Limits) -> Iterator[Fi
     """Check that a client hears of a change before the old ring's last messages, such as unconfirmed SAFE ones.
 
     At each delivery, the members that the client knows must be exactly the group's processes in the current
-    configuration, regular or transitional. Clients that move to the next ring together must know the same members.
+    configuration, or already those in the coming transitional one. Clients that move to the next ring together must
+    know the same members.
     """
     # With "safe delivery", it follows that the nodes of all those members have a SAFE message.
     together: dict[tuple[RingId, MessageId], tuple[View, IncarnationLog]] = {}
     for story in chronicle.stories.values():
         if story.node not in limits.native:
             continue
-        for span, event, departing, absent in _deliveries_with_departures(story):
+        for span, event, view, departing, absent in _deliveries_with_departures(story):
             where = f"{story.node_label} delivered message {event.message}"
-            if departing != absent:
+            if departing != absent and not _is_early(story, span, departing, view):
                 text = (
                     f"{where} when the members {sorted(absent)} were outside its configuration, "
                     f"but its client had been told that of {sorted(departing)}"
@@ -136,8 +137,16 @@ def change_comes_first(chronicle: IndexedHistory, limits: Limits) -> Iterator[Fi
                 yield text, event.time
 
 
-def _deliveries_with_departures(story: IncarnationLog) -> Iterator[tuple[Span, Delivered, View, View]]:
-    """Yield each delivery with the members that were reported as departing, and those outside the configuration."""
+def _is_early(story: IncarnationLog, span: Span, departing: View, view: View) -> bool:
+    """Return whether `departing` are the members that the transitional configuration at the end of `span` lacks."""
+    if span.transition is None:
+        # The daemon may have stopped between the announcement and that configuration.
+        return story.ended is not None
+    return departing == {process for process in view if process[0] in span.transition.left}
+
+
+def _deliveries_with_departures(story: IncarnationLog) -> Iterator[tuple[Span, Delivered, View, View, View]]:
+    """Yield each delivery with the view, its members that were reported as departing, and those that are absent."""
     view: View = frozenset()
     departing: View = frozenset()
     for span in story.spans:
@@ -150,7 +159,7 @@ def _deliveries_with_departures(story: IncarnationLog) -> Iterator[tuple[Span, D
             elif isinstance(event, Configured):
                 absent = event.left
             elif isinstance(event, Delivered):
-                yield span, event, departing, frozenset(process for process in view if process[0] in absent)
+                yield span, event, view, departing, frozenset(process for process in view if process[0] in absent)
 
 
 def same_views(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
