@@ -30,6 +30,7 @@ from totemd.files.mount import reservations as mount_reservations
 from totemd.files.mount import wire as mount_wire
 from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.inodes import TOP
+from totemd.files.mount.lock_finder import HeldLock
 from totemd.files.mount.operations import RENAME_NOREPLACE, Operations, Space
 from totemd.files.mount.snapshots import Budget
 from totemd.files.mount.threads import Threads
@@ -72,9 +73,14 @@ class Program:
 
     def __init__(self, lonely, budget=None):
         self.said = []
+        self.locks = {}
+        """The locks on directories, by the process that has the descriptor."""
         self.calls = LossyCalls(str(lonely.socket))
         self.mount = Operations(
-            self.calls, lambda: (self.uid, self.gid, self.pid), lambda *words: self.said.append(words), lambda _: None
+            self.calls,
+            lambda: (self.uid, self.gid, self.pid),
+            lambda *words: self.said.append(words),
+            lambda processes: next(filter(None, map(self.locks.get, processes)), None),
         )
         self.mount.backend.budget = budget or Budget()
         self.top = self.mount.inodes.get(TOP)
@@ -256,6 +262,33 @@ def test_a_conflicting_write_gets_estale(program, files):
         program.mount.truncate(program.at("/f"), 0, number)
         program.pwrite(number, b"new", 0)
     assert files.get("/f").data == b"new"
+
+
+@pytest.mark.parametrize("access", [os.O_WRONLY, os.O_RDWR])
+def test_the_later_rewrite_wins_also_after_a_commit_in_between(access, program, files):
+    """A descriptor that can read may be changing what it has read, so it keeps its conflict."""
+    files.put("/f", b"old")
+    number = program.begin(access | os.O_TRUNC)
+    program.pwrite(number, b"a", 0)
+    program.mount.flush(number)
+    program.pwrite(number, b"b", 1)
+    files.put("/f", b"other")
+    outcome = refused(lambda: program.close(number)), files.get("/f").data
+    assert outcome == ((None, b"ab") if access == os.O_WRONLY else (errno.ESTALE, b"other"))
+
+
+@pytest.mark.parametrize("holder", [os.getpid, os.getppid])
+def test_a_directory_lock_fails_the_writes_of_its_holder_and_of_descendants(holder, program, files):
+    files.put("/f", b"old")
+    program.pid = holder()
+    program.mount.opendir(program.top)
+    program.pid = os.getpid()
+    with program.open(os.O_WRONLY) as opened_before:
+        program.locks[holder()] = HeldLock(program.top.ident, holder())
+        assert refused(lambda: program.pwrite(opened_before, b"new", 0)) == errno.ENOLCK
+    for path in "/f", "/g":
+        assert refused(partial(program.begin, os.O_WRONLY | os.O_TRUNC, path)) == errno.ENOLCK
+    assert (program.names("/"), files.get("/f").data) == ([".", "..", "f"], b"old")
 
 
 def test_own_earlier_write_is_not_a_conflict(program, files):
@@ -649,6 +682,13 @@ def test_a_failed_write_does_not_spoil_what_another_process_has_written(program,
     assert files.get("/f").data == b"new"
 
 
+def test_statfs_shows_the_room_that_uncommitted_writes_leave(program, tight):
+    with program.open(os.O_WRONLY, f"{tight}/f") as number:
+        program.pwrite(number, bytes(60), 0)
+        assert program.mount.statfs(program.at(tight)).free_bytes == 40
+    assert program.mount.statfs(program.at(tight)).free_bytes == 40
+
+
 def test_a_commit_that_ends_during_the_check_for_space_is_counted(program, files, tight, monkeypatch):
     first, second = (program.begin(os.O_WRONLY, f"{tight}/{name}") for name in "fg")
     program.pwrite(first, bytes(60), 0)
@@ -775,6 +815,17 @@ def test_a_move_into_or_out_of_private_asks_for_a_copy(tmp_path):
             with pytest.raises(OSError, match="private") as raised:
                 program.mount.rename(*program.place(old), *program.place(new), 0)
             assert raised.value.errno == errno.EXDEV
+
+
+def test_a_private_file_does_not_open_for_writing_once_the_ring_is_unencrypted(tmp_path):
+    with LonelyFiles(tmp_path, sealed=True) as lonely, open_files(lonely.socket) as files:
+        files.make_directory("/private", may_exist=True)
+        files.put("/private/f", b"old")
+        program = Program(lonely)
+        program.close(program.begin(os.O_WRONLY, "/private/f"))
+        lonely.store.sealed = False
+        assert refused(lambda: program.begin(os.O_WRONLY | os.O_TRUNC, "/private/f")) == errno.EOPNOTSUPP
+        assert program.read("/private/f") == b"old"
 
 
 def test_an_uninitialized_store_is_not_taken_for_a_removed_file(lonely, files, monkeypatch):

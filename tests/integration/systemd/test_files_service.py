@@ -71,7 +71,7 @@ def test_files_services_start_with_the_cluster_but_run_separately(room: BootedCl
     assert pid(machine, DAEMON) == before[0]
     before = pid(machine, DAEMON), pid(machine, STORE)
     machine.must("kill", "-KILL", before[0])
-    assert "data=b'one'" in ask(machine, "get('/a')")[1]
+    assert "data=b'one'" in ask(machine, "get('/a', stale=True)")[1]
     answers(machine, "status()", "'writable': True")
     assert pid(machine, STORE) == before[1]
     assert pid(machine, DAEMON) != before[0]
@@ -122,6 +122,27 @@ def test_the_installed_mount_forgets_removed_files(room: BootedCluster) -> None:
     before = memory_after(range(12))
     assert memory_after(range(12, 27)) - before < 100 * 15 * 4000
     assert "cannot free" not in machine.must("journalctl", "--unit", MOUNT)
+
+
+def test_the_installed_mount_refuses_writes_under_a_directory_lock(room: BootedCluster) -> None:
+    """The supervisor needs a capability for that. The process that parses users' requests must have none."""
+    machine = room.boot(1, 0, {}, [])
+    machine.add_fuse()
+    machine.must("totemctl", "cluster", "create", "sea", "--transport", "udpu")
+    machine.must("systemctl", "enable", "--now", DAEMON)
+    answers(machine, "barrier()")
+    machine.wait_active(MOUNT)
+    place = "/etc/totemd/shared/work"
+    machine.must("mkdir", "--mode=777", place)
+    for user in (), ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"):
+        status, text = machine.run(*user, "flock", place, "sh", "-c", f"echo new > {place}/f")
+        assert (status != 0, "No locks available" in text) == (True, True), text
+        machine.must(*user, "flock", "--shared", place, "sh", "-c", f"echo new > {place}/f && rm {place}/f")
+
+    server = machine.must("pgrep", "--newest", "--parent", pid(machine, MOUNT)).strip()
+    assert machine.must("ps", "-o", "user=", "-p", server).strip() == "totemd"
+    process = machine.must("cat", f"/proc/{server}/status")
+    assert re.findall(r"^Cap(?:Prm|Eff|Amb):\s*0*(\w+)$", process, re.MULTILINE) == ["0"] * 3
 
 
 def restore_as_documented(machine: BootedNode) -> None:

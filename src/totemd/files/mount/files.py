@@ -98,6 +98,8 @@ class Handle:
         self.process = process
         self.uid = uid
         self.appends = bool(flags & os.O_APPEND)
+        self.rewrites = flags & (os.O_ACCMODE | os.O_TRUNC | os.O_APPEND) == os.O_WRONLY | os.O_TRUNC
+        """Whether the file was opened as by `>`. Then each commit wins over what other nodes have written meanwhile."""
         self.executes = bool(flags & FMODE_EXEC)
         self.is_mapped = self.executes
         """Whether the file is read through the page cache (mmap, exec, sendfile), and so must stay at one version."""
@@ -343,7 +345,11 @@ class SharedFile:
 
     def _new_draft(self, handle: Handle) -> Draft:
         present = self._current_or_last()
-        return Draft(self._content(present), present.entry.version, handle.uid)
+        draft = Draft(self._content(present), present.entry.version, handle.uid)
+        if handle.rewrites:
+            # A shell commits in the middle of a redirection, and would ignore a conflict in the rest.
+            draft.base = None
+        return draft
 
     def _changed(self, handle: Handle, draft: Draft) -> None:
         draft.written_ns, draft.mtime_ns, draft.refusal = time.time_ns(), None, None

@@ -53,6 +53,8 @@ class LockFinder:
         self._device = ""
         self._has_warned = False
         self._asking, self._answering = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        # The queue fills up if the supervisor is stopped.
+        self._asking.settimeout(SEARCH_S)
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
     def find(self, processes: Sequence[int]) -> HeldLock | None:
@@ -60,12 +62,11 @@ class LockFinder:
         question = b"".join(_PID.pack(process) for process in processes[:PROCESSES_MAX])
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         answer = b""
-        with ours:
+        with ours, suppress(TimeoutError):
             with theirs:
                 socket.send_fds(self._asking, [question], [theirs.fileno()])
             ours.settimeout(SEARCH_S)
-            with suppress(TimeoutError):
-                answer = ours.recv(_ANSWER.size)
+            answer = ours.recv(_ANSWER.size)
         if not answer:
             raise OSError(errno.EAGAIN, "cannot find out whether the process holds a lock on a directory")
         held = HeldLock(*_ANSWER.unpack(answer))

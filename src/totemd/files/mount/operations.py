@@ -28,6 +28,7 @@ from totemd.files.mount.lock_finder import HeldLock
 from totemd.files.mount.owners import TYPES, Attributes, attributes, group_name, user_name
 from totemd.files.mount.readers import SecretReaders
 from totemd.files.mount.rescue import Rescue
+from totemd.files.mount.reservations import TOTAL
 from totemd.files.mount.snapshots import Snapshot
 from totemd.files.reserved import is_closed_to_the_mount
 from totemd.record import record
@@ -209,15 +210,19 @@ class Operations:
             yield entry.path.rpartition("/")[2], TYPES[entry.kind], entry.ident
 
     def statfs(self, inode: Inode) -> Space:
-        """Return the total and free space for df(1), under the limit or quota that leaves the least room."""
+        """Return the total and free space for df(1), under the limit or quota that leaves the least room.
+
+        Uncommitted writes on this node count as used, as they do for write(2).
+        """
+        reserved = self.backend.reservations.growth_bytes
         status = self._calls.ask(files.status())
         total_bytes, entries = status["limits"]["total_bytes"], status["limits"]["entries"]
-        for_bytes = [(total_bytes - status["bytes"], total_bytes)]
+        for_bytes = [(total_bytes - status["bytes"] - reserved[TOTAL], total_bytes)]
         for_entries = [(entries - status["entries"], entries)]
         with suppress(FileNotFoundError):
             for quota in self._entries.quotas(inode.ident) if inode.ident != ROOT else ():
                 if quota.quota_bytes:
-                    for_bytes.append((quota.quota_bytes - quota.bytes, quota.quota_bytes))
+                    for_bytes.append((quota.quota_bytes - quota.bytes - reserved[quota.path], quota.quota_bytes))
                 if quota.quota_entries:
                     for_entries.append((quota.quota_entries - quota.entries, quota.quota_entries))
         free_bytes, total_bytes = min(for_bytes)

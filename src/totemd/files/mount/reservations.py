@@ -16,7 +16,7 @@ from totemd.record import record
 USER_HELD_BYTES_MAX: Final = HELD_BYTES_MAX // 4
 """The memory for the uncommitted writes of one user other than root."""
 
-_TOTAL: Final = "/"
+TOTAL: Final = "/"
 """Stands for the total size. The root directory cannot have a quota."""
 
 
@@ -35,7 +35,7 @@ class Reservation:
 def free_bytes_in(capacity: Capacity) -> dict[str, int]:
     """Return the free space under each limit that applies to a file, by directory."""
     free = {quota.path: quota.quota_bytes - quota.bytes for quota in capacity.quotas if quota.quota_bytes}
-    free[_TOTAL] = capacity.free_bytes
+    free[TOTAL] = capacity.free_bytes
     return free
 
 
@@ -85,6 +85,6 @@ class Reservations:
 
 
 def _no_space(directory: str) -> str:
-    if directory == _TOTAL:
+    if directory == TOTAL:
         return "the size limit of the shared files is reached: remove files, or see `totemctl files limits`"
     return f"the quota of {directory} is reached: remove files, or see `totemctl files quota`"
