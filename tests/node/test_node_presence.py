@@ -220,3 +220,21 @@ def test_a_managed_change_that_a_node_has_missed_does_not_count_as_overlap():
     world.run_until(6)
     status = Client(world, 1).ask("status")
     assert (status["votes"]["expected"], status["quorum_overlap"]) == (4, "")
+
+
+@pytest.mark.parametrize("way", ["both", "to it", "from it"])
+def test_the_promised_rest_of_the_quorum_lease_never_outlasts_quorum(way):
+    world = formed(3)
+    client = Client(world, 1)
+    node = client.life.node
+    assert client.ask("quorum_lease", timeout_ms=100) == {"left_s": 0.1}
+    cut_off(world, 1, way)
+    promised_until = 0.0
+    for _ in range(200):
+        left_s = client.ask("quorum_lease", timeout_ms=60_000)["left_s"]
+        if not node.has_quorum:
+            break
+        promised_until = max(promised_until, node.now + left_s)
+        world.run(0.05)
+    assert (node.has_quorum, left_s) == (False, 0)
+    assert 0 < promised_until <= node.now

@@ -235,6 +235,7 @@ def test_a_state_transfer_is_hidden_until_it_is_committed():
         group[3].disk_stands = is_stuck
         group.settle(1)
         assert (view.is_far_behind, content(group[3]) == b"new") == (is_stuck, not is_stuck)
+        assert group[3].replica.is_up_to_date != is_stuck
 
 
 def test_a_write_does_not_return_while_it_is_merged_with_uncommitted_ones(monkeypatch):

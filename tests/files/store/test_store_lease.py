@@ -109,3 +109,12 @@ def test_a_read_waits_for_a_replica_that_catches_up(run):
             assert (await read(gate), trio.current_time()) == ("", WAIT_S + 2)
 
     run(test)
+
+
+def test_a_read_goes_by_the_events_while_it_still_trusts_a_reply(run):
+    async def test(gate, daemon):
+        assert await read(gate) == ""
+        gate.replica.quorate = False
+        assert await read(gate) == "no_quorum"
+
+    run(test)
