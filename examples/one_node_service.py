@@ -14,7 +14,7 @@ from functools import partial
 
 import trio
 
-from totemd.client import AsyncFiles, LockLost, open_files_async
+from totemd.client import AsyncFiles, LockLost, NotCurrent, open_files_async
 
 SETTINGS = "/greeter.json"
 LEASE_S = 5.0
@@ -45,7 +45,7 @@ async def main() -> None:
             try:
                 async with files.lock("greeter", lease_s=LEASE_S, wait_s=None):
                     await serve(files)
-            except LockLost as error:
+            except (LockLost, NotCurrent) as error:
                 print(error, flush=True)
 
 

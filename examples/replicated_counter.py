@@ -21,7 +21,7 @@ def show(cache: Cache) -> None:
         sys.stdout.write(f"value: {total} ({snapshot.stale})\n" if snapshot.stale else f"value: {total}\n")
 
 
-with suppress(KeyboardInterrupt), open_files(*sys.argv[1:2]) as files, files.cache("/counter") as cache:
+with suppress(KeyboardInterrupt), open_files(*sys.argv[1:2]) as files, files.cache("/counter", stale=True) as cache:
     showing = Thread(target=show, args=[cache])
     showing.start()
     for line in sys.stdin:

@@ -38,8 +38,8 @@ def announce(files: Files, name: str, address: str) -> None:
 
 def follow(files: Files) -> None:
     """Print the servers, now and after each change."""
-    # The watch begins before the first read, so no change is missed.
-    with files.watch(DIRECTORY) as changes:
+    # The watch begins before the first read, so no change is missed. `stale` lets it begin without quorum.
+    with files.watch(DIRECTORY, stale=True) as changes:
         while True:
             try:
                 entries = files.read_tree(DIRECTORY).entries

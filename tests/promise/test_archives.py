@@ -31,6 +31,7 @@ from kept_answers import Kept
 from managed import agreed, check_equal, stop_all
 from probes.stored_files import entries, older_versions
 from totemd.client import Refused, open_files
+from totemd.client._files import files_at
 from totemd.releases import CURRENT, release_of
 from totemd_lab.loopback import LoopbackCluster, Witness, retry_until, wait_for_state
 from totemd_lab.places import run
@@ -136,7 +137,8 @@ def compare_answers(stored, node):
 
 
 def compare_files(stored, node):
-    with open_files(node.store.socket) as files:
+    # This also reads a store without a daemon.
+    with files_at(node.store.socket, "test") as files:
         now = {"entries": entries(files), "older": {path: older_versions(files, path) for path in stored["older"]}}
     added = [f"{path}: is new" for path in now["entries"].keys() - stored["entries"].keys()]
     return [f"{node.name}: {one}" for one in (*Kept().missing(stored, now), *added)]

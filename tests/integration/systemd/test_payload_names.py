@@ -170,7 +170,7 @@ def test_an_upgrade_names_what_was_confirmed_and_asks_for_the_name_of_what_was_s
             site.upgrade(node, present)
             site.wait_for_member(node)
             site.wait_for_runner(node)
-            site.wait("it has a name", lambda: '"compose:shop/web"' in site.ctl("service export shop"), 60)
+            site.wait("it has a name", lambda: '"compose:shop/web"' in site.ctl("service export shop", check=False), 60)
             site.wait("health asks", lambda: "docker:wrapped" in site.ctl("health", check=False), 60)
             assert all(site.node(host).path(SHOP_CLAIMS).exists() for host in BOTH)
         site.ctl("service maintenance off")

@@ -56,7 +56,7 @@ _OBSTACLES: Final = {
     "--not-a-node ADDRESS",
     Obstacle.OUTCAST: "this node was removed from its cluster, or is a clone: see `totemctl why`",
     Obstacle.NO_VOTE: "this node has no vote. Run this command on a node that has one. If none is left, run `totemctl "
-    "cluster backup FILE` here, and restore that backup",
+    "cluster backup --stale FILE` here, and restore that backup",
     Obstacle.UNMANAGED: "this cluster is configured by hand, so {nodes} cannot be removed from here. Delete the lost "
     "nodes from corosync.conf on every survivor, restart the daemons, and run this command again",
     Obstacle.STORE_STOPPED: "totemd-files is not running on {nodes}, whose replica may have the newest writes. Run "
