@@ -194,6 +194,9 @@ class ClientProtocol:
         hello = {"protocol": PROTOCOL_VERSION, "client": self._name}
         if self.end.role:
             hello["role"] = self.end.role
+        if self.end.program != TOTEMD.program:
+            # Each read that needs the check asks for it, with `stale`.
+            hello["check_reads"] = False
         if self._name == COMMAND_CLIENT and self.end.program != TOTEMD.program and (login := login_name()):
             hello["login"] = login
         return encode_frame({"hello": hello})

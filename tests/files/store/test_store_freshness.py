@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -9,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+import msgpack
 import pytest
 import trio
 
@@ -17,6 +19,7 @@ from totemd.client._files import files_at
 from totemd.client.api_tokens import authenticate, token_create
 from totemd.client.records import as_map
 from totemd.client.requests import Request
+from totemd.ipc.native.frames import encode_frame
 from totemd.testing import Cluster
 from totemd_lab.waiting import wait_for
 
@@ -101,12 +104,33 @@ def test_python_reads_fail_without_quorum_unless_they_accept_stale_data(cluster)
         for read in OTHER_READS.values():
             read(files, stale=True)
         assert trio.run(read_async, alone.files_socket).data == b"old"
-        # That is also how release 0.6 reads.
         with files_at(alone.files_socket, "mount") as own:
             assert own.get("/a").data == b"old"
     with open_files(alone.files_socket) as files:
         assert files.get("/a").data == b"new"
         assert {read(files, stale=True).stale for read in READS.values()} == {""}
+
+
+def test_a_read_without_the_argument_is_checked_unless_the_hello_opts_out(cluster):
+    def ask(node, hello, do, **arguments):
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(30)
+            connection.connect(str(node.files_socket))
+            connection.sendall(encode_frame({"hello": {"protocol": 1, **hello}}))
+            connection.sendall(encode_frame({"id": 1, "do": do, "with": arguments}))
+            with connection.makefile("rb") as stream:
+                _, reply = (msgpack.unpackb(stream.read(int.from_bytes(stream.read(4)))) for _ in range(2))
+        return reply["error"]["code"] if "error" in reply else "ok"
+
+    with cut_off(cluster) as alone:
+        assert ask(cluster.nodes[0], {}, "files_get", path="/a") == "ok"
+        for hello in ({}, {"client": "python"}, {"check_reads": 0}, {"client": "guest", "check_reads": True}):
+            assert ask(alone, hello, "files_get", path="/a") == "no_quorum"
+            assert ask(alone, hello, "lock_list") == "no_quorum"
+            assert ask(alone, hello, "files_get", path="/a", stale=True) == "ok"
+            assert ask(alone, hello, "files_watch", path="/") == "ok"
+        for hello in ({"check_reads": False}, {"client": "contender", "role": "runner"}, {"client": "guest"}):
+            assert ask(alone, hello, "files_get", path="/a") == "ok"
 
 
 def test_leader_raises_without_quorum(cluster):

@@ -30,6 +30,24 @@ _LOCAL: Final = reserved_for(Writers.LOCAL)
 _QUOTAS: Final = split(QUOTAS)
 _LOGIN: Final = re.compile(r"[\w.@$\\-]{1,64}")
 
+_UNCHECKED_CLIENTS: Final = (
+    "contender",
+    "definition",
+    "election",
+    "fencing",
+    "guest",
+    "inquiries",
+    "mount",
+    "receiver",
+    "totemctl",
+    "totemctl health",
+    "totemctl web",
+    "totemd",
+    "totemd-firewall",
+    "totemd-services",
+)
+"""totemd's own programs of release 0.6, which must work without quorum but cannot ask for that. They go with it."""
+
 
 class Admit(Protocol):
     """Returns a change's steps in a form that is safe for the reserved subtrees, or raises FileError.
@@ -73,12 +91,16 @@ class Hello:
     client: str = ""
     role: str = ""
     login: str = ""
+    checks_by_default: bool = True
+    """Whether a read without the argument `stale` is refused if the replica may be outdated."""
 
     @staticmethod
     def parse(hello: Mapping[str, object]) -> "Hello":
         login = hello.get("login")
         is_name = type(login) is str and _LOGIN.fullmatch(login)
-        return Hello(str(hello.get("client")), str(hello.get("role", "")), str(login) if is_name else "")
+        client = str(hello.get("client"))
+        checks = hello.get("check_reads", client not in _UNCHECKED_CLIENTS) is not False
+        return Hello(client, str(hello.get("role", "")), str(login) if is_name else "", checks)
 
 
 def check_quotas_step(tree: Tree, step: Step, caller: Caller, *, is_mount: bool) -> None:

@@ -226,6 +226,9 @@ class Interface(LockRequests, PastRequests, WebRequests):
             check_role(self._token, request.name)
         if request.for_root and not self._caller.is_root:
             raise FileError("access", f"permission denied for the request {request.name}: only root may do this")
+        if self._hello.checks_by_default and request.is_read and arguments["stale"] is None:
+            # A watch shows no data, and a consistent read has a stronger check.
+            arguments["stale"] = None if request.name == WATCH or arguments.get("consistent") else False
         return arguments
 
     def answer_at_once(

@@ -74,7 +74,7 @@ AFTER: Final = optional("after", TEXT, "")
 STALE: Final = optional("stale", BOOLEAN)
 """The last argument of every read. If the replica may be outdated, false refuses the read, and true marks the reply.
 
-Without it nothing is checked. That is how release 0.6 reads, and totemd's own programs that must work without quorum.
+The default is false, unless the client's hello turns the check off. Then the read neither waits nor is marked.
 """
 
 _VERBS: Final = {Put: "write", Remove: "delete", Rename: "rename", SetRights: "set the metadata of"}
