@@ -87,7 +87,9 @@ class Cluster:
         return devices
 
     def define(self, name, options):
-        self.put(f"/guests/{name}.qemu", f"{self.program} {MACHINE} -m 16 {options}".encode())
+        self.put(
+            f"/guests/{name}.qemu", f"StateDirectory={self.root} {self.program} {MACHINE} -m 16 {options}".encode()
+        )
 
     def add(self, name, service="", **fields):
         self.services[service or name] = Definition(Resources((f"ha-qemu@{name}.service",)), started=True, **fields)

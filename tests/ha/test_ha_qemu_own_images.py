@@ -1,6 +1,7 @@
 """A guest without a StateDirectory loses no data unasked. QEMU is a model."""
 
 import os
+import time
 
 import pytest
 from test_ha_qemu_handover import (  # noqa: F401
@@ -14,10 +15,12 @@ from test_ha_qemu_handover import (  # noqa: F401
     store,
 )
 
+from fake_daemon import STATUS, FakeDaemon
 from totemd.errors import OperatorError
-from totemd.ha.runner.guests.qemu import attended, transfer
+from totemd.ha.runner.guests.qemu import attended, hosted, last_writes, runs, transfer
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.drives import Drive
+from totemd.ha.runner.guests.qemu.runs import LastWrite
 from totemd.record import replace
 
 pytestmark = pytest.mark.realtime
@@ -118,6 +121,8 @@ def test_a_guest_that_ignores_the_button_is_saved_beside_its_image_when_its_host
     with pytest.raises(OperatorError, match="ignores its power button"):
         site.guest.stop(site.qemu, moving=True, may_refuse=True)
     site.save()
+    (saved,) = site.disk.parent.glob("*.state")
+    assert saved.stat().st_mode & 0o777 == 0o600
     assert site.start_on(TARGET)
     assert os.listdir(site.disk.parent) == ["disk"]
 
@@ -127,3 +132,73 @@ def test_no_state_fills_the_file_system_of_the_image(site, monkeypatch):
     fill_disk(monkeypatch)
     site.save()
     assert os.listdir(site.disk.parent) == ["disk"]
+
+
+def test_an_older_image_boots_once_it_is_touched(site):
+    site.save()
+    with pytest.raises(OperatorError, match=f"touch {site.disk}"):
+        start_on(site, TARGET)
+    site.disk.touch()
+    assert not start_on(site, TARGET)
+
+
+def test_an_older_file_that_the_definition_no_longer_names_bars_no_boot(site):
+    site.save()
+    site.files.put("/guests/vm.qemu", f"kvm -hda {site.disk}.new".encode())
+    assert not start_on(site, TARGET)
+
+
+@pytest.mark.parametrize("end", [shut_host_down, lose_host])
+def test_a_guest_boots_from_its_own_image_after_the_clock_was_set_back(site, monkeypatch, end):
+    ahead = LastWrite(str(site.disk), time.time_ns() + 3600 * 10**9)
+    runs.write_note(site.files, "vm", runs.Note(runs.read_run(site.files, "vm"), last_writes=(ahead,)))
+    end(site, monkeypatch)
+    assert not start_on(site, SOURCE)
+
+
+@pytest.mark.parametrize("change", [{"invited": "a"}, {"holder": runs.Holder(TARGET, "a")}], ids=["invited", "named"])
+def test_the_times_are_not_noted_during_a_migration(site, change):
+    note = runs.Note(runs.read_run(site.files, "vm"))
+    runs.write_note(site.files, "vm", replace(note, **change))
+    before = runs.read_note(site.files, "vm")
+    last_writes.record(site.files, "vm", note, [str(site.disk)])
+    assert runs.read_note(site.files, "vm") == before
+
+
+def test_an_earlier_run_leaves_the_note_of_its_successor_alone(site):
+    earlier = runs.Note(runs.read_run(site.files, "vm"))
+    site.qemu.end()
+    site.start()
+    site.save()
+    before = runs.read_note(site.files, "vm")
+    last_writes.record(site.files, "vm", earlier, [str(site.disk)])
+    assert runs.read_note(site.files, "vm") == before
+
+
+@pytest.mark.parametrize("remedy", ["has run", "accepted", "file", "directory"])
+def test_a_new_guest_with_no_place_for_its_memory_boots_only_if_that_is_accepted(site, remedy):
+    """[MIG-17]"""
+    site.qemu.end()
+    site.top = "nbd://storage/vm"
+    site.files.remove("/guests/vm.run")
+    with pytest.raises(OperatorError, match=r"set StateDirectory.*acknowledge vm not-live:vm"):
+        site.start()
+    assert site.qemu is None
+    if remedy == "has run":
+        site.files.put("/guests/vm.run", b"a" * 32)
+    elif remedy == "accepted":
+        site.acknowledged = ("not-live:vm",)
+    elif remedy == "file":
+        site.top = site.disk
+    else:
+        site.define()
+    assert not site.start()
+
+
+@pytest.mark.parametrize(("committed", "is_upgraded"), [("", False), ("0.6", False), ("0.7", True)])
+def test_the_daemon_says_whether_the_cluster_is_upgraded(tmp_path, monkeypatch, committed, is_upgraded):
+    monkeypatch.setenv("TOTEMD_SOCKET", str(tmp_path / "sock"))
+    assert not hosted.is_cluster_upgraded()
+    with FakeDaemon(tmp_path / "sock") as daemon:
+        daemon.on("status", {**STATUS, "cluster_version": {"version": "0.7", "programs": [], "committed": committed}})
+        assert hosted.is_cluster_upgraded() == is_upgraded

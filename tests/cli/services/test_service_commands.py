@@ -297,6 +297,7 @@ def test_the_manual_explains_every_state():
 
 def test_the_advice_of_a_refused_boot_works_before_any_node_has_reported_the_clash(site):
     site.ctl("service add vm --unit ha-qemu@vm.service --grace 60 --no-wait")
-    assert site.changes("service acknowledge vm shared-disk:vm")
+    for kind in ("shared-disk", "other-image", "not-live"):
+        assert site.changes(f"service acknowledge vm {kind}:vm")
     assert "name the warnings" in site.ctl("service acknowledge vm", 1).err
     assert "has no warning" in site.ctl("service acknowledge vm duplicate-mac:other", 1).err

@@ -48,6 +48,7 @@ from totemd.ha.core.model.templates import payload_of
 from totemd.ha.core.model.warning_kinds import (
     ADDRESS_TAKEN,
     DUPLICATE_MAC,
+    NOT_LIVE,
     OTHER_IMAGE,
     SHARED_DISK,
     STRAY_COPY,
@@ -320,7 +321,8 @@ class Admin:
             # A refused boot names these before any node has reported them.
             units = {*definition.resources.units, *(unit.name for node in nodes for unit in node.units)}
             guests = (match[1] for match in map(QEMU_UNIT.fullmatch, units) if match)
-            foreseen = {f"{kind}:{guest}" for guest in guests for kind in (SHARED_DISK, DUPLICATE_MAC, OTHER_IMAGE)}
+            kinds = (SHARED_DISK, DUPLICATE_MAC, OTHER_IMAGE, NOT_LIVE)
+            foreseen = {f"{kind}:{guest}" for guest in guests for kind in kinds}
             # An owner whose new addresses wait has no entry in its node's report.
             ips = definition.resources.exclusive.difference(definition.resources.units)
             foreseen.update(f"{ADDRESS_TAKEN}:{ip}" for ip in ips if definition.is_unchecked)

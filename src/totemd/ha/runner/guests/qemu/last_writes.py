@@ -1,7 +1,8 @@
 """Keeps a guest without a StateDirectory from booting from an old copy of its disk (MIG-17).
 
-A run notes the change times of its files. The same file never has an earlier time, and neither has one that was
-restored or copied there since. So a file with an earlier time is another one, which lacks the guest's writes.
+A run notes the change times of its files. A file with an earlier time is probably another one, which lacks the guest's
+writes, because a copy or a restore gets a new time. A wrong clock or a reverted file system looks the same, so this
+only refuses a boot.
 """
 
 import os
@@ -34,8 +35,9 @@ def record(files: Files, name: str, note: Note, written: Iterable[str], *, slack
         stored, version = runs.read_note(files, name)
         if stored.run == note.run:
             note = stored
-        known = {one.path: one.changed_ns + slack_s * 10**9 for one in note.last_writes}
-        has_news = any(one.changed_ns > known.get(one.path, 0) for one in found)
+        known = {one.path: one.changed_ns for one in note.last_writes}
+        # After a step of the clock, a time that is too late would bar the guest from its own image.
+        has_news = not all(0 <= one.changed_ns - known.get(one.path, 0) <= slack_s * 10**9 for one in found)
         # A migration relies on the version of its invitation.
         is_migrating = note.invited or note.holder.ident
         if has_news and not is_migrating and runs.is_latest(files, name, note.run):

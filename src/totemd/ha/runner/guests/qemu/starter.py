@@ -5,6 +5,7 @@ when a new QEMU is ready to execute the guest.
 """
 
 import os
+import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -12,6 +13,8 @@ from pathlib import Path
 from totemd.client import TotemdClientError
 from totemd.documents import encode
 from totemd.errors import OperatorError
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.warning_kinds import NOT_LIVE
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
     blueprint,
@@ -95,6 +98,9 @@ class Starter(HostedGuest):
                     memory.load(qemu)
                 else:
                     admission.before_boot(wanted, qemu)
+                    # A guest that has run before must not stay down for this.
+                    if not note.run.ident:
+                        self._check_place_for_state(service, wanted, opened)
             except _Diverted:
                 raise
             except (OperatorError, OSError) as error:
@@ -186,8 +192,19 @@ class Starter(HostedGuest):
     def _check_age(self, note: Note, wanted: Settings) -> None:
         if path := last_writes.outdated_image(note, wanted):
             raise _Diverted(
-                f"{path} on this node is older than the one that {self._name} last wrote to: mount or copy that one; "
+                f"{path} on this node is older than the one that {self._name} last wrote to: mount or copy that one;\n"
+                f"to boot from this one, run: touch {shlex.quote(path)};\n"
                 f"{last_writes.remedy(self._name, self._service)}"
+            )
+
+    def _check_place_for_state(self, service: Definition, wanted: Settings, opened: Sequence[drives.Drive]) -> None:
+        """Refuse a guest whose power a host's shutdown might have to cut, unless that is accepted (MIG-17)."""
+        risk = f"{NOT_LIVE}:{self._name}"
+        if state.disks_of(opened) and not state.directory_for(wanted, opened) and risk not in service.acknowledged:
+            raise OperatorError(
+                f"{self._name} has no place to be saved in, so a host's shutdown may cut its power;\n"
+                f"set StateDirectory in {definition.path_of(KIND, self._name)}, or accept the risk: "
+                f"totemctl service acknowledge {self._service} {risk}"
             )
 
     def _check_images(self, note: Note, opened: Sequence[drives.Drive]) -> None:

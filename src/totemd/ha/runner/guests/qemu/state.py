@@ -108,10 +108,14 @@ def drop_cache(path: str) -> None:
             drop_cached_pages(file.fileno())
 
 
+def disks_of(opened: Sequence[Drive]) -> list[str]:
+    """Return the top images of the disks, without the firmware's variables."""
+    return [drive.images[0] for drive in opened if drive.is_disk and not is_flash(drive)]
+
+
 def directory_for(settings: Settings, opened: Sequence[Drive]) -> str:
     """Return the StateDirectory, or else the directory of the first disk that is a file, or else ""."""
-    disks = (drive.images[0] for drive in opened if drive.is_disk and not is_flash(drive))
-    return settings.state_directory or os.path.dirname(next(filter(os.path.isfile, disks), ""))
+    return settings.state_directory or os.path.dirname(next(filter(os.path.isfile, disks_of(opened)), ""))
 
 
 class StateFile:
