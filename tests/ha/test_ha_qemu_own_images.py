@@ -202,3 +202,11 @@ def test_the_daemon_says_whether_the_cluster_is_upgraded(tmp_path, monkeypatch, 
     with FakeDaemon(tmp_path / "sock") as daemon:
         daemon.on("status", {**STATUS, "cluster_version": {"version": "0.7", "programs": [], "committed": committed}})
         assert hosted.is_cluster_upgraded() == is_upgraded
+
+
+def test_a_copy_of_the_image_does_not_boot_without_the_state_that_was_saved_beside_it(site):
+    site.is_deaf = True
+    site.save()
+    (site.directory / f"disks-{TARGET}/disk").write_bytes(site.disk.read_bytes())
+    with pytest.raises(OperatorError, match="is not on this node"):
+        start_on(site, TARGET)
