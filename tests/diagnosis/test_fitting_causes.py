@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from simulator.verbs import NETWORK_ACTIONS
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.incidents import returns
+from totemd.record import replace
 from worlds.noting import HistoryWorld
 
 LEFT = 100_000.0
@@ -73,7 +74,10 @@ def test_a_stall_that_fills_the_absence_explains_it(seconds, noticed_s, rejoin_s
     ("away_s", "own", "how", "expected"),
     [
         (1260, [stall(1, 1.8)], "machine_silent", "back"),
+        (20, [stall(49, 22), alone(49)], "machine_silent", "back.stalled"),
         (1260, [stall(1250, 1.8)], "machine_silent", "back"),
+        (5, [stall(0, 0.2)], "machine_silent", "back"),
+        (40, [stall(8, 10), *restart(30, 35)], "machine_silent", "back"),
         (1260, [stall(1250, 1000)], "machine_silent", "back"),
         (1260, [alone(0), stall(900, 3)], "machine_silent", "back.alone"),
         (300, [stall(end_s, 50) for end_s in range(48, 300, 50)], "unresponsive", "back.stalled"),
@@ -128,3 +132,17 @@ def test_lost_quorum_names_every_absence(ended, cut, end, words):
     assert "node 3" not in lost.text({1: "a", 2: "b", 3: "c"}).replace("(node 3)", "")
     assert {*lost.nodes, *further.nodes} == {2, 3}
     assert further.remedy
+
+
+def test_an_absent_node_without_votes_is_no_cause_of_lost_quorum():
+    cluster = HistoryWorld()
+    cluster.crash(2)
+    cluster.run(5.0)
+    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+    cluster.run(12.0)
+    status, nodes = cluster.seen(1)
+    nodes = [replace(node, votes=0) if node.nodeid == 2 else node for node in nodes]
+    cluster.seen = lambda _: (status, nodes)
+    lost = cluster.explained(1)
+    assert "node 3" in lost[0].sentence
+    assert "node 2" not in lost[0].sentence

@@ -230,7 +230,8 @@ def _ends_after(stall: HistoryEvent, left: HistoryEvent) -> bool:
 def _stalls_fit(stalls: Sequence[HistoryEvent], left: HistoryEvent, joined: HistoryEvent) -> bool:
     """Return whether the first stall began with an absence, and all of them together fill it."""
     lengths_s = [stall.details.get("seconds", 0) for stall in stalls]
-    began = stalls[0].time - lengths_s[0]
+    # The stall was over when the node returned, even if its clock is ahead.
+    began = min(stalls[0].time, joined.time) - lengths_s[0]
     if lengths_s[0] < SHORT_STALL_S or began > left.time + LOST_TOKEN_S:
         return False
     return _has_lasted(began + sum(lengths_s), left, joined)

@@ -30,6 +30,7 @@ def status_of(reports, witness):
         ([FAILED, FAILED, {}, {}, {}], "", "writable", ""),
         ([{}, FAILED], "ready", "writable", ""),
         ([FAILED], "", "read-only", "n1"),
+        ([FAILED, {}], "ready", "read-only", "n1"),
         ([{}, FAILED], "", "read-only", "n2"),
         ([FAILED, FAILED, {}], "", "read-only", "n1 n2"),
         ([{}, FAILED, FAILED], "", "read-only", "n2 n3"),
