@@ -315,7 +315,8 @@ INPUT: Final[Rows] = (
         "Files of services",
         size(service_file.FILE_BYTES_MAX),
         (
-            f"together; each with {count(service_lines.ELEMENTS_MAX)} brackets and separators, "
+            f"together; each with {count(service_lines.ELEMENTS_MAX)} keys and brackets, "
+            f"{count(service_lines.ITEMS_MAX)} items in lists, "
             f"and {count(service_file.LINE_LENGTH_MAX)} characters in a line"
         ),
     ),
@@ -324,7 +325,7 @@ INPUT: Final[Rows] = (
     (
         "Source of `files import` and `files put -r`",
         "the limits of the shared files",
-        "and the reserved room; what `--without-private` skips counts too",
+        "and the reserved room; what `--without-private` skips counts too. An entry needs 2 KiB of memory",
     ),
     (
         "Extended headers of an archive",

@@ -29,6 +29,7 @@ from totemd.files.core.steps import MakeDirectory, Put, Remove
 from totemd.files.core.tree import Limits, Rights
 from totemd.files.store import interface, outbox, server, watching
 from totemd.files.store.locks import requests as lock_requests
+from totemd.files.store.locks import waits
 from totemd.ha.service_file.reading import parse
 from totemd.host.configuration import read_configuration
 from totemd.services.cpg.processes import ProcessTable
@@ -36,6 +37,7 @@ from totemd.testing import Cluster
 from totemd.web.api import limits as api_limits
 from totemd.web.api.arguments import _read_body, read_arguments
 from totemd.web.api.services import ServiceSettings
+from totemd_lab.waiting import wait_until
 from worlds.file_steps import new_state
 from worlds.ipc_world import World
 
@@ -352,6 +354,19 @@ def test_locks_of_a_user(as_user):
     assert accepted(lambda n: ask(user, "lock_acquire", name=f"alice/{n}", lease_ms=600_000), maximum) == maximum
 
 
+def test_lock_requests_of_a_user(as_user):
+    # Each request stores its lock's whole queue. Queues of 1000 would more than double the time.
+    user, queue = as_user(), 100
+    names = [f"alice/{number}" for number in range(waits.USER_REQUESTS_MAX // queue)]
+    for name in names:
+        user.call(file_requests.lock_acquire(name, 600_000))
+    for name in names * queue:
+        user._connected()._begin(file_requests.lock_acquire(name, 600_000, wait_s=600))
+    with pytest.raises(TotemdClientError, match="too many lock requests"):
+        user.call(file_requests.lock_acquire("alice/other", 600_000))
+    assert wait_until(lambda: sum(lock.waiting for lock in user.locks()) == waits.USER_REQUESTS_MAX, 60, 0.2)
+
+
 # Services
 
 
@@ -400,6 +415,16 @@ def test_largest_files_of_services(key):
     lines = [f"{name} = {json.dumps(value)}\n" for name, value in settings.items()]
     table = key + "".join(lines) if key.endswith("\n") else "".join(key + line for line in lines)
     text = "".join(table.format(number) for number in range(limits.SERVICES_MAX))
+    assert len(parse(text, "file").services) == limits.SERVICES_MAX
+
+
+def test_many_services_with_long_lists():
+    nodes = json.dumps([f"n{number}" for number in range(32)])
+    settings = f"allow = {nodes}\nprefer = {nodes}\n"
+    shared = json.dumps([f"{number}.mount" for number in range(32)])
+    table = f'[service.s{{0}}]\nunit = "s{{0}}.service"\nshared = {shared}\n{settings}'
+    text = "".join(table.format(number) for number in range(limits.SERVICES_MAX))
+    assert len(text) < MIB
     assert len(parse(text, "file").services) == limits.SERVICES_MAX
 
 

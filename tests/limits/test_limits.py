@@ -119,7 +119,7 @@ CASES = {
     "Requests in progress on one connection": DELAYS,
     "Writes of one user in progress": DELAYS,
     "Unfinished `read_tree` calls of one user": ABOVE_CAP,
-    "Unanswered lock requests of one user": Untried("client and store together need over 5 s to queue 2000 requests"),
+    "Unanswered lock requests of one user": own("lock_requests_of_a_user"),
     # Locks, leases and elections
     "Locks and leases": own("locks"),
     "Locks and leases of one user other than root": own("locks_of_a_user"),
@@ -143,7 +143,8 @@ CASES = {
     "`--restart-wait`": service("restart"),
     "`--stall-timeout`": service("stall"),
     # Input files
-    "Files of services": command("a_costly_file_of_services") + own("largest_files_of_services"),
+    "Files of services": command("a_costly_file_of_services")
+    + own("largest_files_of_services", "many_services_with_long_lists"),
     "corosync.conf": command("a_huge_or_endless_file") + own("configuration"),
     "Firewall ruleset": command("a_huge_or_endless_file"),
     "Source of `files import` and `files put -r`": command("a_costly_archive"),

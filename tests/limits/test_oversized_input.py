@@ -6,23 +6,31 @@ import sqlite3
 import struct
 import subprocess
 import tarfile
+import tomllib
 import zlib
-from contextlib import closing, contextmanager
+from argparse import Namespace
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 import capped
 from lonely_files import LonelyFiles
 from markers import slow
-from totemd.admin.files.source_bounds import Bounds
+from totemd.admin.files.source_bounds import Bounds, open_seekable
 from totemd.admin.files.sources import open_source
+from totemd.cli.files.backup import _is_archive_with_entries
 from totemd.client import open_files
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.documents import InvalidDocument
+from totemd.files.reserved import ROOMS
 from totemd.ha.runner.guests.qemu.options import properties
-from totemd.ha.service_file.lines import ELEMENTS_MAX, KEY_PARTS_MAX
+from totemd.ha.service_file.lines import ELEMENTS_MAX, ITEMS_MAX, KEY_PARTS_MAX, excess
 from totemd.ha.service_file.reading import parse
 from totemd.presentation.terminal.command import CommandError
+from totemd.presentation.terminal.once import INPUT_BYTES_MAX, _input_digest
 
 pytestmark = pytest.mark.realtime
 
@@ -154,7 +162,7 @@ TOML = {
     "nested lists": lambda: "a = " + "[\n" * 50_000,
     "nested tables": lambda: "a = " + "{a=" * 3000,
     "items": lambda: "[service.a]\nunit = [\n" + ("1," * 5000 + "\n") * 100 + "]",
-    "most items": lambda: "[service.a]\nunit = [\n" + ("1," * 5000 + "\n") * 19 + "]",
+    "most items": lambda: "[service.a]\nunit = [\n" + ("1," * 5000 + "\n") * (ITEMS_MAX // 5000) + "]",
     "quotes": lambda: ('\\"' * 5000 + "\n") * 100,
     "long quotes": lambda: ('\\"""' * 2500 + "\n") * 100,
     "long text": lambda: 'a = """' + ("x" * 5000 + "\n") * 200 + '"""',
@@ -175,6 +183,23 @@ def test_dots_in_texts_and_comments_are_no_keys():
     dots = "a." * 100
     text = f'# {dots}\n[service.a]\nunit = \'a.service\' # {dots}\ncheck-command = """echo "{dots}" \'{dots}\'"""\n'
     assert dots in parse(text, "file").services["a"].settings["check_command"]
+
+
+@given(
+    quote=st.sampled_from(['"', "'", '"""', "'''"]),
+    parts=st.lists(st.sampled_from(['"', "'", '""', "''", "\\", "\\\\", '\\"', "\n", "#", "." * 9]), max_size=6),
+)
+def test_the_scan_ends_a_text_where_toml_does(quote, parts):
+    text = f"a = {quote}{''.join(parts)}{quote}\n"
+    with suppress(tomllib.TOMLDecodeError):
+        tomllib.loads(text)
+        assert excess(text) is None
+        assert excess(text + "b." * KEY_PARTS_MAX + "b = 1")[0] == text.count("\n") + 1
+
+
+@pytest.mark.parametrize(("mark", "maximum"), [("=", ELEMENTS_MAX), *slow((",", ITEMS_MAX))])
+def test_keys_and_items_are_counted(mark, maximum):
+    assert f"at most {maximum} " in excess(mark * (maximum + 1))[1]
 
 
 def test_nested_json_in_the_definition_of_a_guest():
@@ -278,3 +303,64 @@ def test_every_kind_of_source_is_counted(tmp_path, kind):
         assert sum(bool(item.names) for item in items) == count
     with pytest.raises(CommandError, match="more than 19 entries"), open_source(source, Bounds(count - 1, MIB)):
         pass
+
+
+@pytest.mark.parametrize("case", ["long header", "long name"])
+def test_the_target_of_a_backup_is_kept_without_being_unpacked(tmp_path, case):
+    kind = tarfile.XHDTYPE if case == "long header" else b"L"
+    (tmp_path / "old").write_bytes(packed(header(size=GIB, kind=kind)) + packed(ZEROS))
+    assert _is_archive_with_entries(tmp_path / "old")
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"), [([".", "private"], False), (["a"], True), ([".", "private", "a"], True)]
+)
+def test_only_a_backup_without_entries_may_be_replaced_by_an_outdated_one(tmp_path, names, expected):
+    with tarfile.open(tmp_path / "old", "w:gz") as archive:
+        for name in names:
+            member = tarfile.TarInfo(name)
+            member.type, member.pax_headers = tarfile.DIRTYPE, {"comment": "c" * 200}
+            archive.addfile(member)
+    assert _is_archive_with_entries(tmp_path / "old") is expected
+
+
+@pytest.mark.parametrize("size", [2 * INPUT_BYTES_MAX, *slow(300 * MIB)])
+def test_a_change_id_covers_all_of_a_large_archive(tmp_path, size):
+    arguments = Namespace(reads="file", reads_archive=True, file=sparse(tmp_path / "archive", size))
+    before = _input_digest(arguments)
+    with arguments.file.open("r+b") as file:
+        file.seek(size // 2)
+        file.write(b"changed")
+    assert _input_digest(arguments) != before
+
+
+def test_a_change_id_does_not_read_a_file_that_is_refused(tmp_path):
+    assert _input_digest(Namespace(reads="file", file=sparse(tmp_path / "huge", GIB))) == [str(GIB)]
+
+
+def test_quoted_parts_of_a_key_count_too():
+    assert excess("'a'.\"b\"." * KEY_PARTS_MAX + "c = 1")
+
+
+def test_the_contents_of_an_archive_add_up(tmp_path):
+    (tmp_path / "archive").write_bytes(b"".join(header(name, 512) + bytes(512) for name in "abc") + END)
+    with open_source(tmp_path / "archive", Bounds(100, 3 * 512)):
+        pass
+    with pytest.raises(CommandError, match="too large"), open_source(tmp_path / "archive", Bounds(100, 3 * 512 - 1)):
+        pass
+
+
+def test_the_copy_of_a_pipe_is_bounded():
+    with (
+        subprocess.Popen(["head", "-c", str(3 * MIB), "/dev/zero"], stdout=subprocess.PIPE) as writer,
+        open_seekable(Path(f"/dev/fd/{writer.stdout.fileno()}"), Bounds(1, MIB)) as file,
+        pytest.raises(CommandError, match="too large"),
+    ):
+        file.seek(0, io.SEEK_END)
+
+
+def test_a_backup_of_full_files_fits_with_the_clusters_own_records():
+    bounds = Bounds.of({"entries": 10, "total_bytes": 10})
+    bounds.check(Path("backup"), 10 + sum(room.entries for room in ROOMS), 10 + sum(room.bytes for room in ROOMS))
+    with pytest.raises(CommandError, match="totemctl files limits"):
+        bounds.check(Path("backup"), bounds.entries + 1)

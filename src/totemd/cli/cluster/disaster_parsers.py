@@ -63,7 +63,7 @@ examples:
   totemctl cluster restore sea.backup --check
                               only verify the backup""",
     )
-    restore.set_defaults(reads="file")
+    restore.set_defaults(reads="file", reads_archive=True)
     restore.add_argument("file", metavar="FILE", help="the backup, or - for standard input")
     restore.add_argument(
         "--check", action="store_true", help="run all checks of a restore, but write nothing; works on any host"

@@ -8,7 +8,6 @@ import os
 import stat
 import sys
 import tarfile
-import zlib
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
@@ -18,6 +17,7 @@ from typing import IO, Any, Final
 
 from totemd.admin.files.archives import backup_files
 from totemd.admin.files.importing import import_files
+from totemd.admin.files.source_bounds import Bounds, open_tar
 from totemd.cli.files.command import store_session
 from totemd.cli.files.trees import replacing, report_unreadable
 from totemd.diagnosis.names import counted
@@ -89,9 +89,12 @@ def _is_archive_with_entries(path: Path) -> bool:
     if not path_is_file(path):
         return False
     try:
-        with tarfile.open(path) as archive:
+        # A backup without files has only these two directories.
+        with path.open("rb") as file, open_tar(path, file, Bounds(entries=2, content_bytes=0)) as archive:
             return any(member.name not in (".", PRIVATE) for member in archive)
-    except (tarfile.TarError, EOFError, lzma.LZMAError, zlib.error):
+    except CommandError:
+        return True
+    except (tarfile.TarError, ValueError, IndexError):
         return False
 
 

@@ -136,7 +136,7 @@ examples:
         action="store_true",
         help="do not import private/, the root-only directory for secrets (priv/ in Proxmox)",
     )
-    import_.set_defaults(reads="source")
+    import_.set_defaults(reads="source", reads_archive=True)
     import_.add_argument(
         "source",
         metavar="FILE",

@@ -22,22 +22,27 @@ _TOKEN: Final = re.compile(
 KEY_PARTS_MAX: Final = 8
 """A valid key has three at most. tomllib's memory grows with the square of this number."""
 ELEMENTS_MAX: Final = 100_000
-"""The number of brackets and separators in a file. tomllib needs up to a kilobyte for each."""
+"""The number of keys and brackets in a file. tomllib needs up to a kilobyte for each."""
+ITEMS_MAX: Final = 250_000
+"""The number of commas in a file. They are cheap, and a valid file can have hundreds for each service."""
 
 
 def excess(text: str) -> tuple[int, str] | None:
     """Return the line and the reason if parsing `text`, which need not be valid, would cost too much."""
-    dots = elements = 0
+    dots = elements = items = 0
     for token in _TOKEN.finditer(text):
         mark = token[0]
         if mark[0] in "\"'":
             continue
         dots = dots + 1 if mark == "." else 0
-        elements += mark in ".=,[]{}"
+        elements += mark in ".=[]{}"
+        items += mark == ","
         if dots >= KEY_PARTS_MAX:
             reason = f"a key can have at most {KEY_PARTS_MAX} parts; put a value with dots in quotes"
         elif elements > ELEMENTS_MAX:
-            reason = f"too many keys and values: a file can have at most {ELEMENTS_MAX} brackets and separators"
+            reason = f"a file can have at most {ELEMENTS_MAX} keys and brackets"
+        elif items > ITEMS_MAX:
+            reason = f"a file can have at most {ITEMS_MAX} items in its lists"
         else:
             continue
         return text.count("\n", 0, token.start()) + 1, reason

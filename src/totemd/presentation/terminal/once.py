@@ -18,9 +18,8 @@ if TYPE_CHECKING:
 FRESH_S: Final = 1.0
 """How long a command waits for the daemon to note an id that nobody can have used before."""
 OUTPUT_MAX: Final = 16 * 1024 * 1024
-DIGEST_BYTES_MAX: Final = 256 * 1024 * 1024
-"""A larger input is identified by its size and its ends. A backup has its version or checksum there."""
-_END_BYTES: Final = 1024 * 1024
+INPUT_BYTES_MAX: Final = 16 * 1024 * 1024
+"""No command accepts a larger file, unless it sets `reads_archive`."""
 _SECRET: Final = r"totemd[a-z]?1-"
 """The prefix of tokens and tickets."""
 
@@ -56,16 +55,22 @@ def _input_digest(arguments: Namespace) -> list[str]:
     """Return the digest of the file in the argument that `reads` names. A pipe cannot be read twice, so it has none."""
     path = vars(arguments).get(vars(arguments).get("reads", ""))
     if path and path != "-" and os.path.isfile(path):
-        from hashlib import file_digest, sha256
+        from hashlib import file_digest
 
         # The command reports an unreadable file.
         with suppress(OSError), open(path, "rb") as file:
             size = os.fstat(file.fileno()).st_size
-            if size <= DIGEST_BYTES_MAX:
-                return [file_digest(file, "sha256").hexdigest()]
-            ends = [os.pread(file.fileno(), _END_BYTES, offset) for offset in (0, size - _END_BYTES)]
-            return [str(size), sha256(b"".join(ends)).hexdigest()]
+            # The command refuses a larger file, whatever is in it.
+            return [file_digest(file, "sha256").hexdigest() if size <= _bytes_max(arguments) else str(size)]
     return []
+
+
+def _bytes_max(arguments: Namespace) -> int:
+    if not vars(arguments).get("reads_archive"):
+        return INPUT_BYTES_MAX
+    from totemd.admin.files.source_bounds import LARGEST
+
+    return LARGEST.packed_bytes
 
 
 class Once(ExitStack):
