@@ -663,5 +663,4 @@ def test_members_depart_before_the_transitional_configuration_and_leave_only_aft
     cluster.settle()
     cluster.form({1, 2})
     cluster.settle()
-    client.take()
-    assert changes_at_a_message() == []
+    assert changes_at_a_message() == [([], (CpgChange(2, 2, CpgReason.NODE_DOWN),)), ([], ())]
