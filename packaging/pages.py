@@ -74,8 +74,8 @@ MEANINGS: Final = {
     "totem.clear_node_high_bit": "clear the highest bit of node ids that are derived from IPv4 addresses",
     "totem.crypto_cipher": "cipher that encrypts and authenticates each packet. `chacha20` is totemd only and not "
     "available with knet. knet also needs `crypto_hash`",
-    "totem.secauth": "`on`: encrypt with aes256. On an unencrypted ring, the store and the runner start only if the "
-    "file says `off`, which a reload can add",
+    "totem.secauth": "`on`: encrypt with aes256. On an unencrypted ring, the store, the runner and API tokens work "
+    "only if the file says `off`, which a reload can add",
     "totem.keyfile": "file that contains the key of an encrypted ring",
     "totem.cluster_id": OWN + "marks a managed cluster; written by `totemctl cluster create`",
     "totem.cluster_uuid": "written and used by pcs",

@@ -147,7 +147,7 @@ def test_of_two_concurrent_kills_one_happens(asked):
 
 @pytest.mark.parametrize("disk_s", [3, *slow(0, 100)])
 def test_a_node_shares_the_entry_about_its_own_kill_unless_its_disk_hangs(disk_s):
-    world = scheduled("history 1")
+    world = scheduled("history 1", "totem secauth off")
     caller = Caller(world, 1)
     assert caller.ask("token_create", name="ops", role="admin", digest=sha256(b"secret")).reply() == {}
     assert caller.ask("authenticate", secret="secret").reply()["name"] == "ops"

@@ -452,6 +452,7 @@ class Node:
             self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time, versions)
             versions.on_committed = self.api.tokens.migrate
             self.api.tokens.clock_lag_s = self.beats.clock_lag_s
+            self.api.tokens.is_ring_exposed = lambda: self.configuration.is_exposed
             self.api.tokens.clock = self.api.history.clock
             self.api.history.on_clock_watched = self.api.tokens.watch_clock
             self.api.history.clock_lag_s = self.beats.clock_lag_s

@@ -90,6 +90,8 @@ class ApiTokens:
         self._unix_time = unix_time
         self.clock_lag_s: Callable[[], float] = float
         """Returns by how much this node's clock is behind that of most members."""
+        self.is_ring_exposed: Callable[[], bool] = bool
+        """Returns whether the ring is unencrypted without `secauth: off`."""
         self.clock = ClockSettings()
         self.grants = Grants(host)
         self._releases = releases
@@ -207,12 +209,24 @@ class ApiTokens:
 
     def verify(self, digest: bytes) -> StoredToken:
         """Look up an API token by the hash of its secret. Raise ServiceError (SECURITY) unless the token is valid."""
-        token = self._tokens.get(digest) or self._tokens.get(shortened(digest)) or self._sessions.get(digest)
+        token = self._tokens.get(digest) or self._tokens.get(shortened(digest))
+        if token is not None:
+            self._check_not_exposed()
+        token = token or self._sessions.get(digest)
         if token is None or self.state(token) != "valid":
             state = "unknown" if token is None else self.state(token)
             text = f"the API token is {state}: create one with totemctl token create"
             raise ServiceError(Code.SECURITY, text, detail=state)
         return token
+
+    def _check_not_exposed(self) -> None:
+        """Only the tokens of web logins never cross the ring."""
+        if self.is_ring_exposed():
+            raise ServiceError(
+                Code.SECURITY,
+                "the ring is not encrypted, so anyone on its network could forge an API token: encrypt it, or accept "
+                "the risk with `secauth: off` in section totem; totemctl web login works without that",
+            )
 
     def is_revoked(self, digest: bytes) -> bool:
         """Return whether a token that this node has known can never be valid again."""
@@ -274,6 +288,8 @@ class ApiTokens:
         """
         if is_reserved(digest):
             raise ServiceError(Code.INVALID_PARAM, "the digest is not the SHA-256 hash of a secret")
+        if not session:
+            self._check_not_exposed()
         if role == "oncall" and not session and not self._is_migrated():
             # Release 0.6 reads this; it goes with the next release.
             digest = shortened(digest)
