@@ -512,13 +512,13 @@ def test_a_bad_replica_does_not_replace_an_archive(told, lonely, files, tmp_path
     assert main(["files", "backup", "--stale", str(tmp_path / "new.tar")]) == (state == "no_store")
 
 
-@pytest.mark.parametrize(("words", "status"), [(["backup"], 0), (["get", "-r", "/"], 1)])
-def test_unreadable_directories_are_named(told, files, tmp_path, monkeypatch, capsys, words, status):
+@pytest.mark.parametrize("words", [["backup"], ["get", "-r", "/"]])
+def test_unreadable_directories_are_named(told, files, tmp_path, monkeypatch, capsys, words):
     fill(files)
     told("mkdir", "/empty")
     monkeypatch.setattr(server, "peer_credentials", lambda _: (1000, 1000))
     monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
-    assert main(["--json", "files", *words, str(tmp_path / "out")]) == status
+    assert main(["--json", "files", *words, str(tmp_path / "out")]) == 1
     out, err = capsys.readouterr()
     assert json.loads(out)["unreadable"] == ["/private", "/web"]
     assert "skipped the contents of /web: permission denied" in err

@@ -14,7 +14,7 @@ from typing import IO, Annotated, Any, Final, TypeAlias
 from totemd.admin.disasters.backup import refuse_outdated, why_not_current
 from totemd.admin.errors import CommandError
 from totemd.admin.files.origin import Origin
-from totemd.admin.files.paths import unreadable_directories
+from totemd.admin.files.paths import parent, unreadable_directories
 from totemd.admin.files.secret_files import about_withheld, withheld_paths
 from totemd.admin.files.sources import SECRET_COMMENT
 from totemd.admin.files.staging import is_staged
@@ -31,8 +31,11 @@ from totemd.client.errors import CannotConnect, Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.client.protocol import TOTEMD
 from totemd.files.core.entry import PRIVATE
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import DEFINITIONS, is_transient
 from totemd.ha.core.model.paths import ROOT as SERVICES
-from totemd.ha.core.model.paths import is_transient
+from totemd.ha.core.model.public import has_withheld
+from totemd.ha.store.put_back import decoded
 from totemd.record import record
 
 NOBODY: Final = 65534
@@ -41,8 +44,8 @@ _DAMAGED: Final = "this node's replica is damaged"
 
 _TYPES: Final = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": tarfile.SYMTYPE}
 
-Destination: TypeAlias = Callable[[str], AbstractContextManager[IO[bytes]]]
-"""Opens the archive. It is told why this backup should not replace an earlier one, or ""."""
+Destination: TypeAlias = Callable[[Callable[[], str]], AbstractContextManager[IO[bytes]]]
+"""Opens the archive. After the writing, its argument tells why this backup should not replace an earlier one, or ""."""
 
 
 @record
@@ -91,8 +94,10 @@ def backup_files(
         "/": Origin(status["version"], time.time_ns()).to_comment(),
         SERVICES: names_to_comment(cluster_hosts(session, status).names),
     }
-    with destination(problem) as out:
+    with destination(lambda: problem) as out:
         count, skipped = _write_members(entries, out, comments)
+        if skipped or unreadable:
+            problem = problem or "the new backup would lack what only root may read"
     if warning:
         session.warn(f"the backup may lack recent writes: {warning}")
     if not session.is_local and (withheld := withheld_paths(files)):
@@ -133,12 +138,22 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes], comments: Mappi
             if entry.kind == "file" and entry.data is None:
                 skipped += 1
                 continue
+            if _is_public_form(entry):
+                # It is saved, because an import then refuses instead of removing the service.
+                skipped += 1
             member = _member(entry)
             if entry.path in comments:
                 member.pax_headers = {**member.pax_headers, "comment": comments[entry.path]}
             archive.addfile(member, io.BytesIO(entry.data or b""))
             count += entry.path != "/"
     return count, skipped
+
+
+def _is_public_form(entry: FileEntry) -> bool:
+    if entry.kind != "file" or parent(entry.path) != DEFINITIONS:
+        return False
+    definition = decoded(Definition, entry.data)
+    return definition is not None and has_withheld(definition)
 
 
 def _all_entries(files: Files, unreadable: list[str]) -> Iterator[FileEntry]:

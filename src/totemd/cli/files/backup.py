@@ -47,23 +47,24 @@ def backup(arguments: Namespace) -> int:
     if arguments.file != "-":
         text = f"Wrote {counted(done.entries, 'entry', 'entries')} to {arguments.file}."
         print_result(arguments, text, file=arguments.file, **jsonable(done), warnings=session.warnings)
-    return 0
+    return 1 if done.left_out or done.unreadable else 0
 
 
 @contextmanager
-def _archive(file: str, problem: str) -> Iterator[IO[bytes]]:
-    """Open `file`, or standard output for "-". With a `problem`, refuse to replace an archive that has entries."""
+def _archive(file: str, find_problem: Callable[[], str]) -> Iterator[IO[bytes]]:
+    """Open `file`, or standard output for "-". If there is a problem, refuse to replace an archive that has entries."""
     target, is_piped = Path(file), file == "-"
     if is_piped and sys.stdout.isatty():
         raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
-    if problem and not is_piped and _is_archive_with_entries(target):
-        raise CommandError(f"refusing to replace the archive {file}, because {problem}: name a new file")
     compress = COMPRESSIONS.get(target.suffix)
     with (
         backup_output(None if is_piped else target) as out,
         compress(out, "wb") if compress else nullcontext(out) as packed,
     ):
         yield packed
+        problem = find_problem()
+        if problem and not is_piped and _is_archive_with_entries(target):
+            raise CommandError(f"refusing to replace the archive {file}, because {problem}: name a new file")
 
 
 @contextmanager

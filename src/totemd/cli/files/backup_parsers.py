@@ -92,6 +92,7 @@ def _add_archive_commands(commands: Commands) -> None:
         "Write a consistent snapshot of the shared files to a tar archive, with owners, modes and times.",
         f"""\
 A backup made by root includes the secrets, so protect it accordingly. Other users get the files that they can read.
+If that is not all, the exit status is 1, and the backup replaces no archive that has entries.
 The archive is compressed if FILE ends in .gz, .bz2 or .xz. Restore it with `totemctl files import`. Leased files
 are left out.
 
