@@ -630,7 +630,10 @@ def set_rights(
 
 
 def set_secret(path: str, secret: bool = True) -> Request[int]:
-    """Withhold a file, or all below a directory, from API tokens, or end that. Modes still decide for local users."""
+    """Withhold a file, or all below a directory, from API tokens, or end that.
+
+    Making it secret also takes the access of others out of its mode. Owner and group keep theirs.
+    """
     return change([{"do": "rights", "path": path, "secret": secret}])
 
 

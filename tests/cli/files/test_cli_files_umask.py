@@ -102,3 +102,52 @@ def test_the_umask_is_found_where_the_kernel_does_not_show_it(monkeypatch):
     monkeypatch.setattr(_umask, "_FIELD", b"\nMissing:")
     before = os.umask(0o027)
     assert (_umask.current_umask(), os.umask(before)) == (0o027, 0o027)
+
+
+@pytest.mark.parametrize("is_marked", [False, True])
+@pytest.mark.parametrize("how", ["put", "secret", "Python"])
+def test_asking_for_secrecy_closes_an_existing_file_to_others(files, tmp_path, how, is_marked):
+    files.put("/key", b"old", mode=0o664, secret=is_marked)
+    assert files.stat("/key").mode == 0o664
+    if how == "put":
+        run("put", "--secret", "/key", local(tmp_path / "new", 0o644))
+    elif how == "secret":
+        run("secret", "/key")
+    else:
+        files.put("/key", b"new", secret=True)
+    assert (files.stat("/key").mode, files.stat("/key").secret) == (0o660, True)
+
+
+def test_a_secret_keeps_a_mode_that_is_named(files, tmp_path):
+    files.put("/key", b"old", mode=0o644)
+    run("put", "--secret", "--mode", "644", "/key", local(tmp_path / "new", 0o600))
+    files.put("/key", b"newer", mode=0o644, secret=True)
+    files.put("/key", b"newest")
+    assert (files.stat("/key").mode, files.stat("/key").secret) == (0o644, True)
+
+
+@pytest.mark.parametrize(("above", "expected"), [(0o700, 0o600), (0o750, 0o640), (0o711, 0o644)])
+def test_a_download_is_as_closed_as_the_directories_above_its_source(files, tmp_path, above, expected):
+    files.make_directory("/app", mode=above)
+    files.make_directory("/app/main")
+    version = files.put("/app/main/config", b"old")
+    files.put("/app/main/config", b"new")
+    existing = tmp_path / "existing"
+    existing.mkdir(0o755)
+    run("get", "/app/main/config", tmp_path / "one")
+    run("get", "--version", version, "/app/main/config", tmp_path / "old")
+    run("get", "-r", "/app/main/config", tmp_path / "single")
+    run("get", "-r", "/app/main", existing)
+    for name in ("one", "old", "single/config", "existing/config"):
+        assert (tmp_path / name).stat().st_mode & 0o777 == expected
+    # A copy of the directory protects the files, which can so be put back with their modes.
+    run("get", "-r", "/app", tmp_path / "new")
+    assert [(tmp_path / name).stat().st_mode & 0o777 for name in ("new", "new/main/config")] == [above, 0o644]
+
+
+def test_a_download_from_a_removed_directory_is_closed(files, tmp_path):
+    files.make_directory("/app", mode=0o700)
+    version = files.put("/app/config", b"old")
+    files.remove("/app", whole=True)
+    run("get", "--version", version, "/app/config", tmp_path / "old")
+    assert (tmp_path / "old").stat().st_mode & 0o777 == 0o600

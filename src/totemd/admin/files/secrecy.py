@@ -1,6 +1,7 @@
 """The operations that make shared files secret, and erase their older versions."""
 
 import time
+from stat import S_IRWXO
 from typing import Final
 
 from totemd.admin.errors import CommandError
@@ -38,9 +39,8 @@ def set_file_secret(session: Session, path: FilePath, off: bool = False) -> Writ
     files = session.store
     entry = files.stat(path)
     version = files.set_secret(path, not off)
-    if not off and entry.mode & 0o004:
-        session.warn(f"the mode of {printable(path)} still lets all local users read it: see totemctl files chmod")
-    return Written((path,), version, changed=entry.secret == off)
+    was_open = not off and bool(entry.mode & S_IRWXO)
+    return Written((path,), version, changed=entry.secret == off or was_open)
 
 
 @operation(Declaration("Erase older versions", "files erase PATH", risk="They cannot be restored.", local=_LOCAL))

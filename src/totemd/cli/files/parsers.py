@@ -290,7 +290,8 @@ def _add_secrets(commands: Commands) -> None:
         "cli.files.changing:secret",
         "withhold a file or directory from API tokens",
         "Make a file, or a directory with everything below it, secret. No API token can then read it or its older\n"
-        "versions. For local users, the mode still decides. `totemctl files ls -l` shows what is secret.",
+        "versions. Its mode loses the access of others; owner and group keep theirs. `totemctl files ls -l` shows\n"
+        "what is secret.",
         EXIT,
     )
     secret.add_argument("--off", action="store_true", help="let API tokens read it again")

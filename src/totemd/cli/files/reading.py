@@ -12,7 +12,7 @@ from totemd.admin.files.versions import diff_file, file_at, list_file_versions
 from totemd.cli.files.command import connected, reading, store_session
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.times import format_time
-from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
+from totemd.cli.files.trees import local_mode, report_unreadable, shut_out_above, write_file, write_tree
 from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
 from totemd.client import files as file_requests
 from totemd.diagnosis.names import counted
@@ -155,9 +155,9 @@ def get(arguments: Namespace) -> int:
         entry = file_at(
             files, arguments.path, arguments.version, consistent=arguments.consistent, stale=arguments.stale
         )
-    data = entry.data or b""
-    if target is not None:
-        write_file(target, data, local_mode(entry))
+        data = entry.data or b""
+        if target is not None:
+            write_file(target, data, local_mode(entry) & ~shut_out_above(files, entry.path, stale=arguments.stale))
     if arguments.json:
         print_json(_with_content(entry, data))
     elif target is None:

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from totemd.admin.files.paths import no_more_open, parent, unreadable_directories
+from totemd.admin.files.paths import ancestors, no_more_open, parent, unreadable_directories
 from totemd.client import FileEntry, Files
+from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.files.core.entry import split
 from totemd.files.core.secrecy import is_confidential
@@ -22,6 +23,27 @@ def local_mode(entry: FileEntry) -> int:
     # The store protects these whatever their own mode is. A local copy lacks that protection.
     is_protected = is_confidential(entry.path, entry.secret) or is_closed(entry.path)
     return entry.mode & stat.S_IRWXU if is_protected else entry.mode
+
+
+def _shut_out_by(directory_mode: int) -> int:
+    """Return the permission bits of those who cannot enter a directory."""
+    group = 0 if directory_mode & stat.S_IXGRP else stat.S_IRWXG
+    others = 0 if directory_mode & stat.S_IXOTH else stat.S_IRWXO
+    return group | others
+
+
+def shut_out_above(files: Files, path: str, *, stale: bool = False) -> int:
+    """Return the permission bits that the directories above `path` make void. A copy of it must not have them."""
+    bits = 0
+    for above in ancestors(path):
+        try:
+            bits |= _shut_out_by(files.stat(above, stale=stale).mode)
+        except Refused as error:
+            if error.code not in ("not_found", "not_a_directory"):
+                raise
+            # The directory of an older version is gone, and may have been closed.
+            return _shut_out_by(0)
+    return bits
 
 
 @contextmanager
@@ -69,8 +91,12 @@ def write_tree(files: Files, path: str, target: Path, *, consistent: bool) -> tu
     top = files.stat(path, consistent=consistent)
     entries = files.list(path, whole=True, consistent=consistent)
     is_directory = top.kind == "directory"
-    target.mkdir(exist_ok=True, mode=local_mode(top) | stat.S_IRWXU if is_directory else 0o777)
-    directories = {top.path if is_directory else parent(top.path): target}
+    above = shut_out_above(files, top.path)
+    target.mkdir(exist_ok=True, mode=local_mode(top) & ~above | stat.S_IRWXU if is_directory else 0o777)
+    top_directory = top.path if is_directory else parent(top.path)
+    directories = {top_directory: target}
+    # By directory, the bits of those whom the original keeps out and its copy does not, as it may have existed.
+    unguarded = {top_directory: _unguarded(above, top, target)}
     count = leased = 0
     for listed in entries:
         # A leased file may be gone by now, and another file may have got a lease.
@@ -85,15 +111,23 @@ def write_tree(files: Files, path: str, target: Path, *, consistent: bool) -> tu
                 f"the copy is incomplete, because {printable(parent(entry.path))} changed during the copy: try again"
             )
         destination = directories[parent(entry.path)] / split(entry.path)[-1]
+        inherited = unguarded[parent(entry.path)]
+        mode = local_mode(entry) & ~inherited
         if path_is_symlink(destination):
             destination.unlink()
         if entry.kind == "directory":
-            destination.mkdir(exist_ok=True, mode=local_mode(entry) | stat.S_IRWXU)
+            destination.mkdir(exist_ok=True, mode=mode | stat.S_IRWXU)
             directories[entry.path] = destination
+            unguarded[entry.path] = _unguarded(inherited, entry, destination)
         elif entry.kind == "link":
             destination.unlink(missing_ok=True)
             destination.symlink_to(entry.to or "")
         else:
-            write_file(destination, entry.data or b"", local_mode(entry))
+            write_file(destination, entry.data or b"", mode)
             count += 1
     return count, leased, unreadable_directories(files, entries)
+
+
+def _unguarded(inherited: int, original: FileEntry, copy: Path) -> int:
+    own = _shut_out_by(original.mode) if original.kind == "directory" else 0
+    return (inherited | own) & ~_shut_out_by(copy.stat().st_mode)

@@ -493,8 +493,10 @@ class Interface(LockRequests, PastRequests, WebRequests):
         if not may_mark and (wishes or any(map(names_mark, steps))):
             raise FileError("access", f"{self._caller.user} may not change whether a file is secret")
         # The mount only passes on the attribute of a secret that exists already.
-        obstacle = self._obstacle_to_secrets() if wishes and self._role != MOUNT_ROLE else ""
-        marking = Marking(tree, caller, store.copies, is_token=self._token is not None, obstacle=obstacle)
+        is_mount = self._role == MOUNT_ROLE
+        obstacle = self._obstacle_to_secrets() if wishes and not is_mount else ""
+        is_token = self._token is not None
+        marking = Marking(tree, caller, store.copies, is_token=is_token, obstacle=obstacle, is_mount=is_mount)
         return marking.rewrite(steps, wishes)
 
     def _obstacle_to_secrets(self) -> str:

@@ -4,6 +4,7 @@ The store that admits the change does this. For marks that it has not seen yet, 
 """
 
 from collections.abc import Mapping, Sequence
+from stat import S_IRWXO
 from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, LINK, ROOT, Entry, split
@@ -51,13 +52,23 @@ def is_plain_write(tree: TreeQueries, steps: Sequence[Step], copies: Copies) -> 
 class Marking:
     """Rewrites one change. `obstacle` says why nothing can be made secret on request; it is empty if it can."""
 
-    def __init__(self, tree: TreeQueries, caller: Caller, copies: Copies, *, is_token: bool, obstacle: str) -> None:
+    def __init__(
+        self,
+        tree: TreeQueries,
+        caller: Caller,
+        copies: Copies,
+        *,
+        is_token: bool,
+        obstacle: str,
+        is_mount: bool = False,
+    ) -> None:
         self._tree = tree
         self._preview = Preview(tree, caller)
         self._caller = caller
         self._copies = copies
         self._is_token = is_token
         self._obstacle = obstacle
+        self._is_mount = is_mount
         self._steps: list[Step] = []
         self._checks: dict[int, CheckVersion] = {}
         self._created_by: dict[int, int] = {}
@@ -178,6 +189,19 @@ class Marking:
         elif isinstance(step, SetRights) and not self._obstacle and not entry.secret:
             # The wish must outlast the other reason, such as a mode.
             self._set(target, entry, True)
+        # On the mount, only chmod changes a mode.
+        if not self._is_mount:
+            self._close(step, target)
+
+    def _close(self, step: Step, target: str | int) -> None:
+        """Take away the access of other users, except what the step's own mode gives them."""
+        assert isinstance(step, Put | MakeDirectory | SetRights)
+        named = (step.mode or 0) if isinstance(step, SetRights) else step.rights.mode
+        entry = self._existing(target)
+        if unwanted := entry.mode & S_IRWXO & ~named:
+            closing = SetRights(target, mode=entry.mode & ~unwanted)
+            self._steps.append(closing)
+            self._preview.apply(closing, entry)
 
     def _check_not_needed(self, entry: Entry) -> None:
         path = self._preview.path_of(entry)
