@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -9,7 +10,7 @@ import pytest
 import trio
 
 from fake_daemon import STATUS, FakeDaemon
-from lonely_files import sealed_by
+from lonely_files import LonelyFiles, sealed_by
 from totemd import __version__
 from totemd.cli.ctl import main
 from totemd.diagnosis.store_startup import store_absence
@@ -67,3 +68,13 @@ def test_the_runner_waits_for_consent(daemon, monkeypatch):
     monkeypatch.setattr(process, "CONNECT_RETRY_S", 0)
     trio.run(process._wait_for_nodeid, SimpleNamespace(set=lambda: None))
     assert [exposed_ring.CAUSE in text for text in logged] == [True]
+
+
+@pytest.mark.parametrize("was_encrypted", [True, False])
+def test_a_reload_ends_a_running_store_only_if_it_ends_the_encryption(tmp_path, was_encrypted):
+    with LonelyFiles(tmp_path, sealed=was_encrypted) as lonely:
+        lonely.daemon.on("status", status(is_exposed=True))
+        store = lonely.store
+        with pytest.raises(exposed_ring.ExposedRing) if was_encrypted else nullcontext():
+            trio.from_thread.run(store._load_nodes, store._daemon, trio_token=lonely._token)
+        assert store.sealed == was_encrypted

@@ -170,3 +170,10 @@ def test_a_script_that_is_killed_together_with_its_child_does_not_go_on(kill, ou
 
         kill(child_first())
         assert script.stdout.read() == output
+
+
+def test_a_private_file_is_closed_although_an_open_one_was_left_behind(tmp_path):
+    for name in ("record", ".record.new"):
+        (tmp_path / name).touch(0o644)
+    host_files.update(tmp_path / "record", "token", private=True)
+    assert (tmp_path / "record").stat().st_mode & 0o777 == 0o600

@@ -16,7 +16,8 @@ from totemd.ha.admin.operations import Operation as Change
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.renaming import Renaming
 from totemd.ha.admin.requests import find_service, summary
-from totemd.ha.core.model.public import WITHHELD, has_withheld
+from totemd.ha.core.model.public import has_withheld
+from totemd.ha.core.model.urls import WITHHELD
 from totemd.ha.core.model.warning_kinds import NO_GUARD, kind_of
 from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse_all
 from totemd.ha.service_file.writing import export

@@ -5,17 +5,21 @@ from contextlib import suppress
 import pytest
 
 from lonely_files import LonelyFiles
+from totemd.admin.files import archives
+from totemd.admin.files.paths import unreadable_directories as unreadable
+from totemd.cli.ctl import main
 from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
-from totemd.documents import decode, encode
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.rights import Caller
 from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.entries import Entries
 from totemd.files.store import server
+from totemd.files.store.admission import ONCALL_GROUP
 from totemd.ha.core.model.definitions import Definition, Resources, Supervision
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
-from totemd.ha.core.model.public import public_definition
+from totemd.ha.core.model.public import public_content, public_definition
 
 pytestmark = pytest.mark.realtime
 
@@ -46,7 +50,8 @@ def lonely(tmp_path):
 
 def client_of(who, lonely, monkeypatch):
     if who == "nobody":
-        monkeypatch.setattr(server, "caller_with", lambda *_: Caller("nobody", ("nogroup",)))
+        # A local group is no token's role.
+        monkeypatch.setattr(server, "caller_with", lambda *_: Caller("nobody", ("nogroup", ONCALL_GROUP)))
         monkeypatch.setattr(server, "is_privileged", lambda _: False)
         return open_files(lonely.socket)
     token = {"name": "ci", "role": who, "state": "valid", "created": 1, "expires": None, "session": False}
@@ -92,6 +97,42 @@ def test_the_mount_gets_the_contents_with_modes_that_keep_other_users_out(lonely
             assert (entry.mode, entries.fetch(entry.ident).mode, content) == (0o600, 0o600, files.get(path).data)
 
 
+def test_the_mount_passes_secrecy_on_without_changing_a_mode(lonely):
+    with open_files(lonely.socket) as files:
+        files.put("/swap", b"", mode=0o644)
+        StoreCalls(str(lonely.socket)).change({"do": "put", "path": "/swap", "data": b"x", "secret": True})
+        assert (files.stat("/swap").mode, files.stat("/swap").secret) == (0o644, True)
+
+
 def test_the_public_form_cannot_replace_a_definition(lonely):
     with open_files(lonely.socket) as files, pytest.raises(Refused, match="a copy that root has made"):
         files.put(f"{DEFINITIONS}/web", encode(public_definition(WEB)))
+
+
+@pytest.mark.parametrize("closed", ["/guests/app.podman", f"{DEFINITIONS}/web", "/directory"])
+def test_an_incomplete_backup_fails_and_replaces_no_archive(lonely, monkeypatch, tmp_path, capsys, closed):
+    def backup(name):
+        return main(["files", "backup", "--socket", str(lonely.socket), str(tmp_path / name)])
+
+    with open_files(lonely.socket) as files:
+        # Otherwise every backup of another user would be incomplete.
+        monkeypatch.setattr(archives, "unreadable_directories", lambda *given: set(unreadable(*given)) - {"/private"})
+        for path in FILES.keys() - {closed}:
+            files.remove(path)
+        files.make_directory("/directory", mode=0o700 if closed == "/directory" else 0o755)
+    assert backup("all.tar") == 0
+    complete = (tmp_path / "all.tar").read_bytes()
+    with client_of("nobody", lonely, monkeypatch):
+        assert backup("all.tar") == 1
+        assert "refusing to replace the archive" in capsys.readouterr().err
+        assert (tmp_path / "all.tar").read_bytes() == complete
+        assert backup("new.tar") == 1
+        assert PASSWORD.encode() not in (tmp_path / "new.tar").read_bytes()
+
+
+@pytest.mark.parametrize("url", [f"http://app:{PASSWORD}@localhost/", f"htp://localhost/?{PASSWORD}"])
+def test_an_invalid_check_gives_its_password_neither_to_a_message_nor_to_the_public_form(url):
+    data = encode(WEB).replace(WEB.resources.check.encode(), url.encode())
+    with pytest.raises(InvalidDocument, match="invalid check") as caught:
+        decode(Definition, data)
+    assert PASSWORD not in f"{caught.value} {public_content(data)}"

@@ -19,7 +19,7 @@ import trio
 
 from totemd.ha.core.local.check_times import IoCounters
 from totemd.ha.core.model.definitions import Supervision
-from totemd.ha.core.model.public import public_url
+from totemd.ha.core.model.urls import public_url
 from totemd.ha.runner import cgroups
 from totemd.host.processes import EXAMINED_MAX, cgroup_processes
 from totemd.host.shortage.failures import SHORTAGES

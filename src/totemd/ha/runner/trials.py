@@ -9,7 +9,7 @@ import trio
 
 from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervision
 from totemd.ha.core.model.inquiries import Assessment, Inquiry
-from totemd.ha.core.model.public import public_url
+from totemd.ha.core.model.urls import public_url
 from totemd.ha.runner.checks import CommandFailure, NoVerdict, check
 from totemd.ha.runner.command_lookup import NOT_EXECUTABLE, NOT_FOUND, SYNTAX_ERROR, look_up
 from totemd.ids import NodeId

@@ -21,7 +21,8 @@ from totemd.files.core.tree import Tree
 from totemd.files.reserved import Writers, reserved_for
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.paths import DEFINITIONS, LOGS, OWNERS, POLICY, ROOT
-from totemd.ha.core.model.public import WITHHELD, has_withheld
+from totemd.ha.core.model.public import has_withheld
+from totemd.ha.core.model.urls import WITHHELD
 from totemd.ha.store import put_back
 from totemd.ownership.rules import RESERVED, OwnerRecord
 from totemd.record import replace

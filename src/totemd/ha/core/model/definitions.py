@@ -13,6 +13,7 @@ from zlib import crc32
 from totemd.documents import InvalidDocument
 from totemd.ha.core.model.memory import MEMORY_MAX_MIB
 from totemd.ha.core.model.payload_names import PayloadName
+from totemd.ha.core.model.urls import public_url
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICE_RELATIONS_MAX
 from totemd.ownership.migration import MIGRATION_TIMEOUT_S, Manner
@@ -168,7 +169,9 @@ def _is_subnet(text: str) -> bool:
 
 def _validate_check(url: str) -> None:
     if not _is_check(url):
-        raise InvalidDocument(f"invalid check {url!r}: expected tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH")
+        # All users can read why a stored definition is invalid.
+        shown = public_url(url)
+        raise InvalidDocument(f"invalid check {shown!r}: expected tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH")
 
 
 def _is_check(url: str) -> bool:

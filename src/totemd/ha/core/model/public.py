@@ -4,15 +4,8 @@ import json
 from typing import Final
 
 from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.urls import WITHHELD, public_url
 from totemd.record import replace
-
-WITHHELD: Final = "<hidden>"
-"""Stands for a check command, or for the query of a check's URL. A shell rejects it, and so runs nothing."""
-
-
-def public_url(url: str) -> str:
-    address, _, query = url.partition("?")
-    return f"{address}?{WITHHELD}" if query else url
 
 
 def _public_command(command: str) -> str:
