@@ -8,6 +8,7 @@ from markers import slow
 from simulator.history import Delivered, GroupChanged, QuorumChanged
 from simulator.process import Guest
 from totemd.config.model import CmapEntry, CmapType
+from totemd.services.cpg.local import EndpointState
 from totemd.totem.ordering.token import REPAIR_WAIT_S
 from totemd.totem.sequencing.state import TOKEN
 from totemd.wire.packets import PacketType
@@ -56,6 +57,14 @@ def has_sequencer(world):
         assert world.send(nodeid) == 1
     world.run(0.2)
     return packets_without_token(world) > before
+
+
+def check_no_message_after_quorum(world, nodeid, began):
+    """Check that the node delivers nothing between its loss of quorum and the membership change."""
+    kinds = [
+        type(event) for event in events(world, Delivered | GroupChanged | QuorumChanged, began) if event.node == nodeid
+    ]
+    assert Delivered not in kinds[kinds.index(QuorumChanged) : kinds.index(GroupChanged)]
 
 
 @in_every_ring
@@ -161,12 +170,35 @@ def test_a_minority_gets_no_message_between_its_loss_of_quorum_and_the_membershi
         world.run(0.002)
     world.run(5)
     for nodeid in side:
-        kinds = [
-            type(event)
-            for event in events(world, Delivered | GroupChanged | QuorumChanged, began)
-            if event.node == nodeid
-        ]
-        assert Delivered not in kinds[kinds.index(QuorumChanged) : kinds.index(GroupChanged)]
+        check_no_message_after_quorum(world, nodeid, began)
+
+
+@pytest.mark.parametrize("seed", [0, *slow(*range(1, 12))])
+def test_the_token_protects_a_client_from_the_moment_that_it_has_joined(seed):
+    random = Random(seed)
+    world = formed(5, seed, totem=MANAGED)
+    side = random.sample(sorted(world.hosts), 2)
+    client = connect(world, side[0])
+    cpg = world.lives[side[0]].node.cpg
+    began = world.now
+
+    def keep_busy(steps, until=lambda: False):
+        for _ in range(steps):
+            if until():
+                return True
+            for nodeid in random.sample(sorted(world.hosts), 3):
+                world.send(nodeid)
+            world.run(0.0002)
+        return False
+
+    keep_busy(20)
+    assert packets_without_token(world) > 0
+    join(world, side[0], client)
+    assert keep_busy(1000, until=lambda: cpg.state(client) is EndpointState.JOIN_COMPLETED)
+    world.network.blocked = set(links_of(world, set(side), "both"))
+    keep_busy(100)
+    world.run(5)
+    check_no_message_after_quorum(world, side[0], began)
 
 
 def test_a_node_that_keeps_missing_messages_still_sends():
