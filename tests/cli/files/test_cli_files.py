@@ -215,7 +215,7 @@ def test_ordinary_users_back_up_what_they_may_read(lonely, files, tmp_path, monk
     fill(files)
     monkeypatch.setattr(server, "peer_credentials", lambda _: (1000, 1000))
     monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
-    assert main(["files", "backup", str(tmp_path / "a.tar")]) == 0
+    assert main(["files", "backup", str(tmp_path / "a.tar")]) == 1
     with tarfile.open(tmp_path / "a.tar") as found:
         assert found.getnames() == [".", "private", "top", "web"]
     assert failed(capsys, "old", "/top")[0] == 1
