@@ -84,7 +84,7 @@ def replica(monkeypatch):
     store.barrier.side_effect = StoreRefused("no_quorum", "read-only")
     view = SimpleNamespace(snapshot=snapshot_of(WEB), names=["db"])
     monkeypatch.setattr(guards.blocking, "connect", MagicMock())
-    monkeypatch.setattr(guards, "open_files", lambda **_: store)
+    monkeypatch.setattr(guards, "opened", lambda *_: store)
     monkeypatch.setattr(guards, "Access", lambda *_: SimpleNamespace(view=lambda: view))
     return store
 
