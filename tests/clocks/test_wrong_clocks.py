@@ -908,7 +908,7 @@ def test_whole_nodes_correct_tokens_and_tell_the_time(monkeypatch):
         return decode_readings(answer.data for answer in readings.pop().values())
 
     monkeypatch.setattr(Incarnation, "start", start_with_date)
-    cluster = HistoryWorld()
+    cluster = HistoryWorld(totem=(("secauth", "off"),))
     error_s = -DAY_S
     cluster.run(6.0)
     nodes[1].api.tokens.create(b"t" * 32, "brief", "admin", HOUR_S, print, session=False)

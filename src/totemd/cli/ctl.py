@@ -294,7 +294,7 @@ and "never" if it has not.""",
         epilog="""\
 Prints the current state, then one line for each change, with its reason:
   members   the ring's new membership, who joined and who left
-  quorum    kept, gained or lost, with the votes; also lost while the daemon is frozen
+  quorum    kept, gained or lost, with the votes; a frozen daemon loses it
   ready     all members agree on the state of all services; messages flow again
   daemon    the daemon stopped, or is back (the current state follows)
 
