@@ -6,7 +6,7 @@ The async and blocking clients send the same request objects, and build their me
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from totemd.client import _decoding, config_records, records
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
@@ -316,14 +316,10 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
     return Request("presence_confirm", {"timeout_ms": round(timeout_s * 1000)}, decode)
 
 
-QUORUM_LEASE: Final = "quorum_lease"
-"""The name of the request, and of the feature by which a daemon announces it."""
-
-
 def quorum_lease(longest_s: float) -> Request[float]:
     """Return for how many seconds, up to `longest_s`, this node keeps quorum if it hears no more; 0 without quorum."""
     arguments = {"timeout_ms": round(longest_s * 1000)}
-    return Request(QUORUM_LEASE, arguments, lambda value: float(records.as_map(value)["left_s"]))
+    return Request("quorum_lease", arguments, lambda value: float(records.as_map(value)["left_s"]))
 
 
 def lease_poll(prefix: bytes, instance: str, timeout_s: float, marks: int | None = None) -> Request[LeaseState]:

@@ -15,7 +15,7 @@ class FakeDaemon:
     """A daemon whose lease ends at `lease_until`. Its replies take `delay_s`."""
 
     def __init__(self):
-        self.welcome = SimpleNamespace(features=("quorum_lease",))
+        self.welcome = SimpleNamespace(version="0.7.0")
         self.lease_until = inf
         self.delay_s = 0.0
         self.questions = 0

@@ -120,9 +120,10 @@ class _PipeCopy(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         self._copy_until(self._position + len(buffer))
-        size = os.preadv(self.fileno(), [buffer], self._position)
-        self._position += size
-        return size
+        data = os.pread(self.fileno(), len(buffer), self._position)
+        buffer[: len(data)] = data
+        self._position += len(data)
+        return len(data)
 
     def _copy_until(self, end: int) -> None:
         while self._copy.tell() < end and (chunk := self._pipe.read(_CHUNK_BYTES)):

@@ -54,7 +54,6 @@ FEATURES: Final = (
     "replicas_report",
     "token_announce",
     "note_service",
-    "quorum_lease",
 )
 """The optional protocol features that the daemon announces to each new client."""
 

@@ -17,6 +17,7 @@ from totemd.files.core.replica import Replica
 from totemd.files.core.round import REASONS
 from totemd.files.store.daemon import Daemon
 from totemd.host.clock import clock
+from totemd.releases import Release, release_of
 
 WAIT_S: Final = 3.0
 """How long reads wait for a silent daemon, or for a replica that is catching up."""
@@ -121,7 +122,7 @@ class Freshness:
     async def run(self, daemon: Daemon) -> None:
         """Ask the daemon about the lease whenever a read needs that, until the connection ends."""
         # Release 0.6 cannot tell when its lease ends. Any reply still follows its quorum events.
-        knows_lease = requests.QUORUM_LEASE in daemon.welcome.features
+        knows_lease = release_of(daemon.welcome.version) >= Release(0, 7)
         self._daemon = daemon
         try:
             with suppress(TotemdClientError):
