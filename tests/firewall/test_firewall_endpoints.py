@@ -39,7 +39,7 @@ OPENINGS = (
 def test_a_service_is_cut_off_if_its_checked_port_or_all_ports_are_closed(listeners, check, container, closed):
     def get(path):
         if container is None or path != "/guests/app.podman":
-            raise Refused("access", path)
+            raise Refused("not_found", path)
         return SimpleNamespace(data=container.encode())
 
     snapshot = SimpleNamespace(

@@ -1,17 +1,17 @@
 """The TCP ports at which clients reach the running services and the web UI, and which of them the firewall closes."""
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
 from urllib.parse import urlsplit
 
 from totemd.client._files import Files
-from totemd.client.errors import Refused
-from totemd.client.records import Node
+from totemd.client.errors import ProtocolError, Refused
+from totemd.client.records import Node, as_map
+from totemd.client.requests import Request
 from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError, printable
+from totemd.firewall.published import published_ports
 from totemd.firewall.status import Opening, Shared
 from totemd.ha.core.model.definitions import Resources
 from totemd.ha.core.model.paths import GUESTS
@@ -22,14 +22,6 @@ from totemd.host.web.settings import SETTINGS, Settings
 from totemd.ids import NodeId
 from totemd.ownership.states import State
 from totemd.record import record
-from totemd.written import decode_text
-
-PUBLISHED_MAX: Final = 16
-"""How many ports of a published range are examined."""
-
-_PUBLISH: Final = re.compile(
-    r"""^\W*?--publish=["']?(?:\[?([\da-f.:]*?)\]?:)?(\d{1,5})(?:-(\d{1,5}))?:(\d{1,5})[-\d]*(/\w+)?""", re.I
-)
 
 
 @record
@@ -186,13 +178,22 @@ def _published(files: Files, resources: Resources) -> Iterator[tuple[Listener, i
     for instance in filter(None, map(instance_of, resources.units)):
         if instance.kind != "podman":
             continue
-        path = f"{GUESTS}/{instance.name}.podman"
-        text = decode_text(files.get(path).data or b"", path)
-        lines = [line.partition("#")[0] for line in text.splitlines()]
-        if any(re.search(r"--net(work)?=\W?host", line) for line in lines):
-            continue
-        for match in filter(None, map(_PUBLISH.match, lines)):
-            address, first, last, inner, protocol = match.groups()
-            ports = range(int(first), int(last or first) + 1) if protocol in (None, "/tcp") else ()
-            for offset, port in enumerate(ports[:PUBLISHED_MAX]):
-                yield Listener(address or "0.0.0.0", port), int(inner) + offset
+        for address, port, inner_port in _ports_of(files, f"{GUESTS}/{instance.name}.podman"):
+            yield Listener(address, port), inner_port
+
+
+def _ports_of(files: Files, path: str) -> list[tuple[str, int, int]]:
+    # Release 0.6 lacks the request, but lets other users read the file.
+    try:
+        return published_ports(files.get(path).data or b"", path)
+    except Refused as refusal:
+        if refusal.code != "access":
+            raise
+    return files.call(Request("files_ports", {"path": path}, _decode_ports))
+
+
+def _decode_ports(value: object) -> list[tuple[str, int, int]]:
+    try:
+        return [(str(address), int(port), int(inner_port)) for address, port, inner_port in as_map(value)["ports"]]
+    except (KeyError, TypeError, ValueError) as error:
+        raise ProtocolError(f"invalid list of published ports: {error}") from None

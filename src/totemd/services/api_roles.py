@@ -69,6 +69,7 @@ RIGHTS: Final = {
     "files_list": Right("viewer"),
     "files_read": Right("viewer"),
     "files_usage": Right("viewer"),
+    "files_ports": Right("viewer"),
     "files_watch": Right("viewer"),
     "untrack": Right("viewer"),
     "lock_list": Right("viewer"),

@@ -1,6 +1,7 @@
 """FIL-48: the passwords in definitions reach no other user, whatever modes are stored."""
 
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,12 +12,14 @@ from totemd.cli.ctl import main
 from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
+from totemd.client.requests import Request
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.rights import Caller
 from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.entries import Entries
 from totemd.files.store import server
 from totemd.files.store.admission import ONCALL_GROUP
+from totemd.firewall.endpoints import endpoints
 from totemd.ha.core.model.definitions import Definition, Resources, Supervision
 from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 from totemd.ha.core.model.public import public_content, public_definition
@@ -32,7 +35,7 @@ FILES = {
     f"{DEFINITIONS}/web": encode(WEB),
     f"{DEFINITIONS}/db": encode(Definition(Resources(("db.service",)), follow=f"http://localhost/?{PASSWORD}")),
     f"{DEFINITIONS}/broken": encode(WEB)[:-5],
-    "/guests/app.podman": f"--env=PASSWORD={PASSWORD}\napp".encode(),
+    "/guests/app.podman": f"--env=PASSWORD={PASSWORD}\n--publish=8080:80\napp".encode(),
     "/agents/db.ocf": f"options={PASSWORD}".encode(),
 }
 
@@ -87,6 +90,36 @@ def test_other_users_get_only_the_public_form(lonely, monkeypatch, who):
 def test_tokens_read_what_they_must_write_back(lonely, monkeypatch, role, top):
     with client_of(role, lonely, monkeypatch) as files:
         assert revealed(files) == {path for path in FILES if path.startswith(top)}
+
+
+@pytest.mark.parametrize(("who", "mode"), [("nobody", 0o755), ("viewer", 0o700)])
+def test_other_users_find_the_same_ports_of_a_container_as_root(lonely, monkeypatch, who, mode):
+    snapshot = SimpleNamespace(
+        definitions={"app": Definition(Resources(("ha-podman@app.service",)))},
+        owners={"app": SimpleNamespace(state="running", owner=SimpleNamespace(instance="a", nodeid=1))},
+        fitness={},
+    )
+    nodes = [SimpleNamespace(nodeid=1, state="member")]
+    with open_files(lonely.socket) as files:
+        files.set_rights("/guests", mode=mode)
+        for_root = list(endpoints(files, nodes, snapshot))
+    assert [(one.port, one.inner_port) for one in for_root] == [(8080, 80)]
+    with client_of(who, lonely, monkeypatch) as files:
+        assert list(endpoints(files, nodes, snapshot)) == for_root
+
+
+def test_only_the_definition_of_a_container_gives_its_ports(lonely, monkeypatch):
+    others = ("/private/app.podman", "/guests/app.qemu")
+    with open_files(lonely.socket) as files:
+        for path in others:
+            files.put(path, b"--publish=8080:80")
+        files.put("/guests/binary.podman", b"\xff")
+        files.make_directory("/guests/directory.podman")
+    with client_of("nobody", lonely, monkeypatch) as files:
+        for path in (*others, "/guests/binary.podman", "/guests/directory.podman", "/guests/../private/app.podman", ""):
+            with pytest.raises(Refused) as caught:
+                files.call(Request("files_ports", {"path": path}, repr))
+            assert caught.value.code == "invalid"
 
 
 def test_the_mount_gets_the_contents_with_modes_that_keep_other_users_out(lonely):

@@ -82,6 +82,8 @@ class Hooks:
     edits: Edits
     public: Callable[[bytes], bytes]
     """Returns what every user may know of a service's definition."""
+    ports: Callable[[bytes, str], Sequence[tuple[str, int, int]]]
+    """Returns the ports that a container's definition at a path publishes, or raises OperatorError."""
 
 
 @record

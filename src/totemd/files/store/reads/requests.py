@@ -5,7 +5,7 @@ from dataclasses import asdict
 from itertools import pairwise
 from typing import Final
 
-from totemd.errors import printable
+from totemd.errors import OperatorError, printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, ROOT, Entry, check_name, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.locks import Lock
@@ -14,7 +14,7 @@ from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
 from totemd.files.core.secrecy import Secrecy, is_secret
 from totemd.files.core.space import used_below
-from totemd.files.reserved import DEFINITIONS, MOUNT_ROLE, is_closed
+from totemd.files.reserved import DEFINITIONS, GUESTS, MOUNT_ROLE, is_closed
 from totemd.files.store.admission import ONCALL_GROUP
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
@@ -130,6 +130,19 @@ class ReadRequests(Handler):
             self._hand_out_secret(entry.data, entry.ident, entry.owner)
         found["data"] = seen.data
         return found
+
+    def ports(self, given: Arguments, ident: int) -> Answer:
+        """Return the ports that a podman container publishes. No mode hides them, because its host shows them too."""
+        path: str = given["path"]
+        if split(path)[:-1] != split(GUESTS) or not path.endswith(".podman"):
+            raise FileError("invalid", f"{shown(path)} is no container's definition: expected {GUESTS}/NAME.podman")
+        entry = self._store.view.tree.at(path)
+        if entry.kind != FILE:
+            raise FileError("invalid", f"{path} is not a regular file")
+        try:
+            return {"ports": self._hooks.ports(entry.data, path)}
+        except OperatorError as error:
+            raise FileError("invalid", str(error)) from None
 
     def list(self, given: Arguments, ident: int) -> Answer:
         """Return one page of a directory listing, sorted by path.
@@ -305,6 +318,7 @@ READ_REQUESTS: Final = (
         scope=_copy_scope,
     ),
     Request("files_usage", (_PATH, optional("depth", NUMBER, 1), STALE), ReadRequests.usage, waits=True),
+    Request("files_ports", (Argument("path", TEXT), STALE), ReadRequests.ports, scope=_entry_scope),
     Request("lock_list", (AFTER, *_CONSISTENT), ReadRequests.locks, scope=lambda given: LOCKS),
 )
 
