@@ -31,7 +31,7 @@ def test_a_token_works_with_encryption_or_consent(secauth):
 
 def test_otherwise_only_a_local_login_works():
     node = node_with_token()
-    with pytest.raises(ServiceError, match="secauth: off"):
+    with pytest.raises(ServiceError, match=r"secauth: off.*totemctl reload.*config set totem\.secauth off"):
         node.tokens.verify(DIGEST)
     with pytest.raises(ServiceError, match="secauth: off"):
         node.tokens.create(sha256(b"new"), "new", "viewer", None, print, session=False)

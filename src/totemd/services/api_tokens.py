@@ -224,8 +224,10 @@ class ApiTokens:
         if self.is_ring_exposed():
             raise ServiceError(
                 Code.SECURITY,
-                "the ring is not encrypted, so anyone on its network could forge an API token: encrypt it, or accept "
-                "the risk with `secauth: off` in section totem; totemctl web login works without that",
+                "the ring is not encrypted, so anyone on its network could forge an API token. As root on a node, "
+                "encrypt it (see docs/corosync.md). Or, to accept the risk, write `secauth: off` in section totem of "
+                "corosync.conf on every node, and run `totemctl reload`; in a managed cluster, run "
+                "`totemctl cluster config set totem.secauth off`. `totemctl web login` works without that",
             )
 
     def is_revoked(self, digest: bytes) -> bool:
