@@ -169,3 +169,10 @@ def test_an_invalid_check_gives_its_password_neither_to_a_message_nor_to_the_pub
     with pytest.raises(InvalidDocument, match="invalid check") as caught:
         decode(Definition, data)
     assert PASSWORD not in f"{caught.value} {public_content(data)}"
+
+
+def test_a_definition_with_an_invalid_command_is_invalid_for_other_users_too():
+    data = encode(WEB).replace(b"psql", rb"psql\n")
+    for seen in (data, public_content(data)):
+        with pytest.raises(InvalidDocument):
+            decode(Definition, seen)

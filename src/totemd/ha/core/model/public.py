@@ -3,6 +3,7 @@
 import json
 from typing import Final
 
+from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.model.urls import WITHHELD, public_url
 from totemd.record import replace
@@ -30,8 +31,12 @@ def public_content(data: bytes) -> bytes:
             if value := settings.get(key):
                 settings[key] = public(value)
                 changed |= settings[key] != value
-        return json.dumps(document).encode() + b"\n" if changed else data
-    except (ValueError, AttributeError, RecursionError):
+        if not changed:
+            return data
+        # Hiding an invalid value would make the definition look valid.
+        decode(Definition, data)
+        return json.dumps(document).encode() + b"\n"
+    except (InvalidDocument, ValueError, AttributeError, RecursionError):
         return b""
 
 
