@@ -14,6 +14,10 @@ import trio
 from totemd.alerts.delivery import run_here
 from totemd.alerts.programs import outcome_lines
 from totemd.client import open_files
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import Definition, Resources, Supervision
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.paths import ROOT as SERVICES
 from totemd.host.web.settings import SESSIONS
 from totemd_lab.loopback.programs import Program
 from totemd_lab.network.reservations import reserve_port
@@ -43,6 +47,12 @@ NOT_UTF8 = ("utf-16", "windows-1252")
 STARTED = ("crlf", "bom", "old")
 """The resources that get a real start, which costs a process each."""
 NAMES = ("db (copy 2).ocf", "é-茨.ocf", "db.OCF")
+AGES = ("older", "current")
+CHECKS = ("check command", "check URL", "followed URL")
+GUESTS = {
+    "db.podman": "--env=PASSWORD={}\n--publish=5432:5432\nlocalhost/db\n",
+    "db.nspawn": "--directory=/srv/db\n--setenv=PASSWORD={}\n--boot\n",
+}
 LISTED_USERS = {"readers": 65531, "applications": 65532, "uidgid": 65533}
 """The uid that each section of the configuration lets use the daemon's socket."""
 
@@ -131,7 +141,7 @@ class Planter:
             files.put("/notes/marked", f"{self.marker('marked')}\n".encode(), mode=0o600)
             files.put("/private/key", self.marker("private").encode())
             for form, save in FORMS.items():
-                for version in ("older", "current"):
+                for version in AGES:
                     files.put(f"/agents/{form}.ocf", save(self._definition(f"{version} agent, {form}")), mode=0o600)
                 files.put(f"/notes/{form}", save(f"{OLD_LINE}{self.marker(f'old line, {form}')}\n"), mode=0o600)
             for name in (*NAMES, "renamed", "removed", "edited.ocf"):
@@ -139,6 +149,31 @@ class Planter:
             files.put("/agents/old.ocf", (OLD_LINE + self._definition("agent with the old line")).encode(), mode=0o600)
             files.rename("/agents/renamed", "/notes/renamed")
             files.remove("/agents/removed")
+
+    def plant_services(self):
+        """Save the definitions with a mode that is open to all, as release 0.6 did."""
+        with open_files(self.node.store.socket) as files:
+            for directory in ("/guests", SERVICES, DEFINITIONS):
+                files.make_directory(directory, may_exist=True, mode=0o755)
+            for age in AGES:
+                for name, text in GUESTS.items():
+                    files.put(f"/guests/{name}", text.format(self.marker(f"{age} {name}")).encode(), mode=0o644)
+            command, checked, followed = self._checks("older")
+            db = Definition(Resources(("ha-podman@db.service",), check=checked), supervision=Supervision(command))
+            follower = Definition(Resources(("follower.service",)), follow=followed)
+            files.put(f"{DEFINITIONS}/db", encode(db), mode=0o644)
+            files.put(f"{DEFINITIONS}/follower", encode(follower), mode=0o644)
+
+    def _checks(self, age):
+        command, checked, followed = (self.marker(f"{age} {check}") for check in CHECKS)
+        return f"PGPASSWORD={command};true", f"http://127.0.0.1/up?{checked}", f"http://127.0.0.1/primary?{followed}"
+
+    def change_checks(self):
+        """Use the commands, which also ask the runner and write to the history."""
+        command, checked, followed = self._checks("current")
+        changes = (f"db --check-command={command} --check={checked}", f"follower --follow={followed}")
+        for result in self.run("totemctl", *(f"service set {change} --force --no-wait" for change in changes)):
+            assert result[0] == 0, result
 
     def plant_marked_files(self):
         """Return the commands' results."""

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 from anyio.from_thread import start_blocking_portal
-from planted_secrets import FORMS, LISTED_USERS, NOT_UTF8, STARTED, Planter
+from planted_secrets import AGES, CHECKS, FORMS, GUESTS, LISTED_USERS, NOT_UTF8, STARTED, Planter
 
 from service_site import FakeHost
 from totemd.admin.disasters.backup_file import open_backup
@@ -84,6 +84,7 @@ def site(tmp_path_factory):
         witness.enrol(node.socket, peer.socket)
         planter = Planter(node, directory)
         planter.plant_files()
+        planter.plant_services()
         commands = planter.plant_marked_files()
         running.enter_context(planter.mounted())
         for path, backupcopy in EDITS.items():
@@ -99,6 +100,8 @@ def site(tmp_path_factory):
         host = LoggingHost(running.enter_context(start_blocking_portal()), node, planter.journal)
         host.boot()
         running.callback(host.halt)
+        wait_for("the runner has the services", lambda: len(host.workloads) == 2, 60)
+        planter.change_checks()
         with node.client() as client:
             tokens = {role: client.token_create(f"the-{role}", role) for role in API_ROLES}
         planter.markers |= {token[-20:]: f"{role} token" for role, token in tokens.items()}
@@ -234,7 +237,9 @@ def test_a_token_finds_only_what_its_role_may_read(site, role):
     with open_files(site.node.store.socket) as files:
         files.call(authenticate(site.tokens[role]))
         seen |= sightings(site, from_store(site, files))
-    for allowed in ("public", "private", "setting") if role == "admin" else ("public",):
+    definitions = [f"{age} {name}" for age in AGES for name in (*CHECKS, *GUESTS)]
+    by_role = {"admin": ["private", "setting", *definitions], "oncall": [f"current {check}" for check in CHECKS]}
+    for allowed in ("public", *by_role.get(role, ())):
         assert seen.pop(allowed)
     assert not seen, json.dumps(seen, indent=1)
 
