@@ -55,6 +55,7 @@ class LonelyFiles:
         self.daemon.on("presence_confirm", {"term": 0, "nodes": []})
         self.daemon.on("member_records", {"members": []})
         self.daemon.on("cpg_members", {"members": []})
+        self.daemon.handlers["quorum_lease"] = self._lease
         self.daemon.handlers["track"] = self._track
         self.daemon.handlers["cpg_join"] = self._join
         self.daemon.handlers["cpg_multicast"] = self._multicast
@@ -64,6 +65,9 @@ class LonelyFiles:
     def _track(self, connection, ident, arguments):
         self._tracking.append((connection, ident))
         return {"membership": None, "quorum": quorum(self._quorate)}
+
+    def _lease(self, connection, ident, arguments):
+        return {"left_s": arguments["timeout_ms"] / 1000 if self._quorate else 0}
 
     def _join(self, connection, ident, arguments):
         self._members.append((connection, ident))
