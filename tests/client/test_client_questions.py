@@ -14,19 +14,19 @@ pytestmark = [pytest.mark.realtime, pytest.mark.slow, pytest.mark.long]
 
 def test_a_program_is_started_and_learns_who_asks(tmp_path_factory):
     with managed_cluster(tmp_path_factory.mktemp("q")) as cluster, ThreadPoolExecutor() as pool:
-        node, *others = cluster.nodes
+        node, absent, _ = cluster.nodes
         flag = node.socket.with_name(WANTED_FLAG)
         with blocking.connect(node.socket) as asker:
             asker.call(api_tokens.authenticate(asker.call(api_tokens.token_create("ann", "oncall"))))
             for forbidden in (requests.ask(ASSESS, b"", None, 1), requests.question_take([UNIT_LOG])):
                 with pytest.raises(Refused, match="role"):
                     asker.call(forbidden)
-            for other in others:
-                other.stop()
-            assert wait_until(lambda: len(asker.status().members) == 1, 20)
+            # A token gets logs only from a node with quorum.
+            absent.stop()
+            assert wait_until(lambda: len(asker.status().members) == 2 and asker.status().quorate, 20)
             assert not flag.exists()
             with blocking.connect(node.socket) as program:
-                asked = pool.submit(asker.call, requests.ask(UNIT_LOG, b"?", None, 30))
+                asked = pool.submit(asker.call, requests.ask(UNIT_LOG, b"?", [1], 30))
                 assert wait_until(flag.exists, 5)
                 question = program.call(requests.question_take([UNIT_LOG]))
                 assert (question.data, question.caller) == (b"?", Caller(1, "ann", "oncall"))
@@ -35,5 +35,5 @@ def test_a_program_is_started_and_learns_who_asks(tmp_path_factory):
                 asked = pool.submit(asker.call, requests.ask(UNIT_LOG, b"", [1, 2], 30))
                 program.call(requests.question_take([UNIT_LOG]))
             assert [each.failure for each in asked.result()] == ["abandoned", "absent"]
-            assert asker.call(requests.ask(UNIT_LOG, b"", None, 5))[0].failure == "unattended"
+            assert asker.call(requests.ask(UNIT_LOG, b"", [1], 5))[0].failure == "unattended"
         assert wait_until(lambda: not flag.exists(), 10)
