@@ -116,7 +116,7 @@ class LonelyFiles:
         self._token = trio.lowlevel.current_trio_token()
         disk = Disk(self.directory / "state" / "files.sqlite", os.urandom(16))
         self.store = FileStore(disk, str(self.daemon.path), lambda *words: self.said.append(words), founds=True)
-        server = Server(self.store, self.socket.parent, "1")
+        server = Server(self.store, self.socket.parent, __version__)
         async with trio.open_nursery() as nursery:
             self._scope = nursery.cancel_scope
             nursery.start_soon(self.store.run)

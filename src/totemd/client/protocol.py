@@ -30,6 +30,7 @@ from totemd.ids import NO_RING
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
+from totemd.releases import Release, release_of
 
 T = TypeVar("T")
 
@@ -40,9 +41,6 @@ COMMAND_CLIENT: Final = "totemctl"
 
 # One vote is needed and none is present, so an application that compares the counts sees no quorum either.
 _NO_QUORUM: Final = QuorumStatus(quorate=False, ring=NO_RING, expected_votes=0, total_votes=0, quorum=1, nodes=())
-
-STALE_READS: Final = "stale_reads"
-"""The feature of a totemd-files that takes the argument `stale`. Release 0.6 lacks it."""
 
 POST: Final = 0
 """The request id of every fire-and-forget request ("post"). The daemon replies to those only on error."""
@@ -206,7 +204,8 @@ class ClientProtocol:
         request_id = self._next_id
         self._next_id += 1
         if "stale" in request.arguments:
-            is_known = self.welcome is not None and STALE_READS in self.welcome.features
+            # The store of release 0.6 rejects the argument.
+            is_known = self.welcome is None or release_of(self.welcome.version) != Release(0, 6)
             if not is_known or not (self.end.checks_reads or request.arguments["stale"]):
                 request = unchecked(request)
         if self._liveness is not None:

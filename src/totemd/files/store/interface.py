@@ -13,7 +13,6 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from totemd.client.api_tokens import ApiToken
-from totemd.client.protocol import STALE_READS
 from totemd.files.core.entry import PRIVATE, split
 from totemd.files.core.errors import FileError, NotCurrent
 from totemd.files.core.kept_marks import KEEPS_GROUPS, with_flag
@@ -92,8 +91,8 @@ USER_SUBSCRIPTIONS_MAX: Final = 2000
 USERS_SUBSCRIPTIONS_MAX: Final = 10_000
 """The same for all non-root users together."""
 
-READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions", STALE_READS
-"""Listed in the hello. Only release 0.6 reads all but the last; they go with the next release."""
+READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
+"""Listed in the hello. Release 0.6 reads this; it goes with the next release."""
 
 CLOSING_S: Final = 1.0
 """How long a question about a lost write waits for the end of the write's connection."""
