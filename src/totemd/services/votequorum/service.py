@@ -187,6 +187,8 @@ class VoteQuorum:
         """Why this node must report no quorum, whatever the votes. It is handled like an expired lease."""
         self._withdrawn = False
         """Whether this node is stopping. That is a bar which nothing lifts."""
+        self._ring_lacks_votes = False
+        """Whether a ring that is still synchronizing has too few votes for the previous ring's verdict to stand."""
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
@@ -262,6 +264,12 @@ class VoteQuorum:
         self._granted, self._withheld = granted, tuple(withheld)
         self._review_lease()
 
+    def confine_to(self, members: Collection[NodeId]) -> None:
+        """Give up the previous ring's quorum at once, unless the `members` of the new ring have the votes for it."""
+        if self.claims_quorum and not self.would_be_quorate(members):
+            self._ring_lacks_votes = True
+            self._review_lease()
+
     def bar(self, reason: str) -> None:
         """Report no quorum from now on, even with forced expected votes. An empty `reason` lifts the bar."""
         if not self._withdrawn:
@@ -292,13 +300,14 @@ class VoteQuorum:
 
         A quorum lease is a member's time-limited promise not to vote in a ring without this node.
         """
-        granted, lapsed = self._granted, bool(self._barred)
+        has_other_cause = bool(self._barred) or self._ring_lacks_votes
+        granted, lapsed = self._granted, has_other_cause
         if granted is not None and not lapsed and (self._electorate.quorate or self._host.sync_in_progress):
             lapsed = not self.lease_suffices(granted)
         if lapsed == self._lease_lapsed:
             return False
         self._lease_lapsed = lapsed
-        if lapsed and self._published.quorate and not self._barred:
+        if lapsed and self._published.quorate and not has_other_cause:
             self._host.log(
                 "warning",
                 "quorum lost: too few members confirmed their votes before this node's quorum lease expired; "
@@ -674,6 +683,7 @@ class VoteQuorum:
         return not self.device.holds_sync
 
     def sync_activate(self) -> None:
+        self._ring_lacks_votes = False
         self._adopt(activate_configuration(self._electorate))
         if self._window_is_over:
             self._window_is_over = False
