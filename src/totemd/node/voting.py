@@ -162,7 +162,8 @@ class NodeVoting:
         """
         members = self._ring.core.detector.lease.members
         if members and self._votequorum is not None:
-            self._votequorum.confine_to(members)
+            votes = self.votes()
+            self._votequorum.confine_to({nodeid: votes.get(nodeid, 0) for nodeid in members})
 
     def bar(self, reason: str) -> None:
         """Give up quorum, and with it all locks and services, for `reason`. An empty reason lifts the bar."""

@@ -421,3 +421,18 @@ def test_a_ring_without_a_majority_claims_no_quorum_while_it_synchronizes(leaver
         installed = [event for event in events(world, Configured, began) if event.node == nodeid][-1]
         losses = [event for event in events(world, QuorumChanged, began) if event.node == nodeid and not event.quorate]
         assert losses[0].time == installed.time
+    world.start(leavers[0])
+    assert world.run(10, lambda: all(life.node.has_quorum for life in world.living))
+
+
+@pytest.mark.parametrize("quorum", [(), [("auto_tie_breaker", "1")]])
+def test_a_leave_and_a_join_in_one_change_cost_no_quorum(quorum):
+    world = formed(3, quorum=quorum)
+    world.leave(3)
+    world.run(3)
+    began = world.now
+    world.start(3)
+    world.leave(2)
+    world.run(2)
+    assert {event.members for event in events(world, Configured, began) if event.node == 1} == {(1,), (1, 3)}
+    assert 1 not in lost_quorum(world, began)

@@ -40,6 +40,7 @@ from totemd.services.votequorum.rules import (
     apply_reconfigure,
     apply_settings,
     enter_configuration,
+    expects_quorum,
     opens_window,
     tracks_more,
     window_expired,
@@ -264,9 +265,12 @@ class VoteQuorum:
         self._granted, self._withheld = granted, tuple(withheld)
         self._review_lease()
 
-    def confine_to(self, members: Collection[NodeId]) -> None:
-        """Give up the previous ring's quorum at once, unless the `members` of the new ring have the votes for it."""
-        if self.claims_quorum and not self.would_be_quorate(members):
+    def confine_to(self, members: Mapping[NodeId, int]) -> None:
+        """Give up the previous ring's quorum at once, unless the new ring has the votes for it.
+
+        `members` maps the new ring's members to their configured votes.
+        """
+        if self.claims_quorum and not expects_quorum(self._electorate, members):
             self._ring_lacks_votes = True
             self._review_lease()
 
