@@ -101,14 +101,17 @@ def test_a_bound_that_was_not_written_is_not_relied_on():
     assert unpack("<I", world.hosts[SICK].files[BOUND_FILE]) == (30_000,)
 
 
+@pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.parametrize("raiser", [1, SICK])
-def test_a_node_that_cannot_store_the_longer_timeout_of_a_ring_leaves(raiser):
+def test_a_node_that_cannot_store_the_longer_timeout_of_a_ring_leaves(raiser, hangs):
     world = with_a_bad_disk()
     world.set_totem(raiser, "silence", "4000")
     life = world.lives[raiser]
     life.call(lambda: life.node.request_reload(lambda error: None))
     world.run(1)
     assert not exits(world)
+    if hangs:
+        world.hosts[SICK].disk_delay_s = 600.0
     form_anew(world, 1)
     assert world.run(RETRY_S + 2, lambda: went_on_without(world, SICK))
     assert exits(world) == [SICK]
