@@ -40,7 +40,6 @@ from totemd.services.votequorum.rules import (
     apply_reconfigure,
     apply_settings,
     enter_configuration,
-    expects_quorum,
     opens_window,
     tracks_more,
     window_expired,
@@ -188,8 +187,6 @@ class VoteQuorum:
         """Why this node must report no quorum, whatever the votes. It is handled like an expired lease."""
         self._withdrawn = False
         """Whether this node is stopping. That is a bar which nothing lifts."""
-        self._ring_lacks_votes = False
-        """Whether a ring that is still synchronizing has too few votes for the previous ring's verdict to stand."""
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
@@ -265,15 +262,6 @@ class VoteQuorum:
         self._granted, self._withheld = granted, tuple(withheld)
         self._review_lease()
 
-    def confine_to(self, members: Mapping[NodeId, int]) -> None:
-        """Give up the previous ring's quorum at once, unless the new ring has the votes for it.
-
-        `members` maps the new ring's members to their configured votes.
-        """
-        if self.claims_quorum and not expects_quorum(self._electorate, members):
-            self._ring_lacks_votes = True
-            self._review_lease()
-
     def bar(self, reason: str) -> None:
         """Report no quorum from now on, even with forced expected votes. An empty `reason` lifts the bar."""
         if not self._withdrawn:
@@ -304,14 +292,13 @@ class VoteQuorum:
 
         A quorum lease is a member's time-limited promise not to vote in a ring without this node.
         """
-        has_other_cause = bool(self._barred) or self._ring_lacks_votes
-        granted, lapsed = self._granted, has_other_cause
+        granted, lapsed = self._granted, bool(self._barred)
         if granted is not None and not lapsed and (self._electorate.quorate or self._host.sync_in_progress):
             lapsed = not self.lease_suffices(granted)
         if lapsed == self._lease_lapsed:
             return False
         self._lease_lapsed = lapsed
-        if lapsed and self._published.quorate and not has_other_cause:
+        if lapsed and self._published.quorate and not self._barred:
             self._host.log(
                 "warning",
                 "quorum lost: too few members confirmed their votes before this node's quorum lease expired; "
@@ -687,7 +674,6 @@ class VoteQuorum:
         return not self.device.holds_sync
 
     def sync_activate(self) -> None:
-        self._ring_lacks_votes = False
         self._adopt(activate_configuration(self._electorate))
         if self._window_is_over:
             self._window_is_over = False
