@@ -1059,6 +1059,8 @@ class Node:
             self._cluster_versions.ring_formed(change.ring.seq)
         for listener in self._membership_listeners:
             listener.push(change)
+        if change.kind is MembershipKind.REGULAR:
+            self.voting.ring_formed()
         self.sync.membership_changed(change)
         self._sync_watchdog.watch()
 

@@ -155,6 +155,16 @@ class NodeVoting:
                 return max(0.0, until - self._context.now)
         return inf
 
+    def ring_formed(self) -> None:
+        """Stop counting the votes of nodes that have left or crashed, without waiting for the synchronization.
+
+        Such a node is free to vote elsewhere as soon as it has restarted and heard of this ring ([LEASE-7]).
+        """
+        members = self._ring.core.detector.lease.members
+        if members and self._votequorum is not None:
+            votes = self.votes()
+            self._votequorum.confine_to({nodeid: votes.get(nodeid, 0) for nodeid in members})
+
     def bar(self, reason: str) -> None:
         """Give up quorum, and with it all locks and services, for `reason`. An empty reason lifts the bar."""
         self._context.barred = reason

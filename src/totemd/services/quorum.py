@@ -5,6 +5,7 @@ change, clients get events in this order: this service's membership, votequorum'
 votequorum's quorum state (protocol/, chapter "Services").
 """
 
+from collections.abc import Collection
 from typing import ClassVar, Final
 
 from totemd.errors import BadPacket, Code, ServiceError
@@ -46,6 +47,16 @@ class MembershipChanged:
     left: tuple[NodeId, ...]
 
 
+def change_since(
+    before: Collection[NodeId], stayed: Collection[NodeId], members: Collection[NodeId], ring: RingId
+) -> MembershipChanged:
+    """Return the event for a client that knows the members `before`. Only those in `stayed` were never away."""
+    kept = set(before).intersection(stayed, members)
+    joined = set(members) - kept
+    left = set(before) - kept
+    return MembershipChanged(ring, tuple(sorted(members)), tuple(sorted(joined)), tuple(sorted(left)))
+
+
 @record
 class QuorumNotification:
     """The event that tells clients whether the ring is quorate.
@@ -85,6 +96,10 @@ class Quorum:
         placeholder NO_RING.
         """
         return MembershipChanged(self._membership.ring, self._membership.members, (), ())
+
+    def awaited(self, ring: RingId) -> MembershipChanged | None:
+        """Return the event that will report `ring`, if that ring has formed and is still synchronizing."""
+        return self._next if self._membership.ring != ring == self._next.ring else None
 
     @property
     def view(self) -> QuorumView:
@@ -164,16 +179,15 @@ class Quorum:
         """Only take note: this service reports a new membership after synchronization."""
         if change.kind is MembershipKind.REGULAR and self._has_provider:
             self._withdrawal = QuorumView(False, change.ring, change.members)
+            stayed = set(change.members) - set(change.joined)
+            self._next = change_since(self._membership.members, stayed, change.members, change.ring)
 
     def retry_pending(self) -> bool:
         """Do nothing and return True. This service never multicasts, so it has no messages to retry."""
         return True
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        before, now = set(self._membership.members), set(members)
-        left = before - (now & set(transitional))
-        joined = now - (before - left)
-        self._next = MembershipChanged(ring, tuple(sorted(now)), tuple(sorted(joined)), tuple(sorted(left)))
+        self._next = change_since(self._membership.members, transitional, members, ring)
 
     def sync_process(self) -> bool:
         return True

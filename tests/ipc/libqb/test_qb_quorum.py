@@ -250,3 +250,58 @@ def test_arbitrary_bytes_do_no_harm(function: int, body: bytes) -> None:
 @pytest.mark.parametrize(("function", "ident"), [(1, 1), (4, 5)])
 def test_short_requests_are_refused(function: int, ident: int) -> None:
     assert Client(world_of_one(), 0).result(function) == (ident, Code.INVALID_PARAM)
+
+
+def summaries(client):
+    """Return each event's node lists, or its verdict and members."""
+    return [
+        (list(fields.members), list(fields.joined), list(fields.left))
+        if ident == 7
+        else (fields.quorate, list(fields.view))
+        for ident, fields in client.events()
+    ]
+
+
+def lose_quorum_early(model, *members):
+    """Form a ring of `members` after one of 1, 2 and 3, and report the loss of quorum before it has synchronized."""
+    world = world_of_one()
+    world.form(1, 2, 3)
+    client = Client(world, model)
+    client.track(CHANGES_ONLY)
+    loss = QuorumView(False, world.begin_ring(*members), members)
+    world.quorum.provider_changed(loss)
+    return world, client, loss
+
+
+@pytest.mark.parametrize(("model", "events"), [(0, [(0, [1, 4])]), (1, [([1, 4], [4], [2, 3]), (0, [1, 4])])])
+def test_an_early_loss_follows_its_members_and_is_not_repeated(model, events):
+    world, client, loss = lose_quorum_early(model, 1, 4)
+    assert summaries(client) == events
+    world.quorum.sync_activate()
+    world.quorum.provider_changed(loss)
+    assert summaries(client) == []
+
+
+def test_quorum_that_returns_with_the_synchronization_is_reported():
+    world, client, loss = lose_quorum_early(1, 1, 4)
+    client.events()
+    world.quorum.sync_activate()
+    world.quorum.provider_changed(QuorumView(True, loss.ring, loss.members))
+    world.quorum.provider_changed(loss)
+    assert summaries(client) == [(1, [1, 4]), (0, [1, 4])]
+
+
+def test_changes_are_counted_from_a_reported_ring_that_never_synchronized():
+    world, client, _ = lose_quorum_early(1, 1, 4)
+    client.events()
+    world.form(1, 2)
+    assert summaries(client)[0] == ([1, 2], [2], [4])
+    world.form(1, 2, 4)
+    assert summaries(client)[0] == ([1, 2, 4], [4], [])
+
+
+def test_the_current_state_repeats_an_early_loss():
+    _, client, _ = lose_quorum_early(1, 1)
+    client.events()
+    client.track(CURRENT)
+    assert summaries(client) == [([1, 2, 3], [], []), ([1], [], [2, 3]), (0, [1])]

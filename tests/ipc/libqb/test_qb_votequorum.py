@@ -21,6 +21,8 @@ from totemd.services.votequorum.events import (
     NodeVotes,
     QuorumChanged,
 )
+from totemd.totem.api import MembershipKind, RingMembership
+from totemd.totem.causes import Cause, CauseKind
 from totemd.wire.votequorum import NODE_QUORATE, NodeInfo, QdeviceReg, encode_nodeinfo, encode_qdevice_reg
 from worlds.ipc_world import World
 from worlds.library_client import LibraryClient
@@ -277,6 +279,54 @@ def test_a_quorum_change_is_reported_at_once(world: World) -> None:
     client.track(CHANGES_ONLY)
     world.deliver(2, encode_nodeinfo(NodeInfo(2, 0, 3, NODE_QUORATE)))
     assert client.events() == [("quorum", 7, 0, [(1, MEMBER), (2, MEMBER)])]
+
+
+def form_alone(world):
+    """Install a ring of node 1 alone, as far as the node gets before it synchronizes."""
+    ring = RingId(1, 99)
+    world.host.syncing = True
+    change = RingMembership(MembershipKind.REGULAR, ring, (1,), (), (2,), "test", Cause(CauseKind.STARTED))
+    world.votequorum.membership_changed(change)
+    world.votequorum.confine_to({1: 1})
+    return ring
+
+
+def test_a_ring_without_the_votes_is_reported_once_when_it_forms(world):
+    two_nodes(world)
+    client = VotingClient(world)
+    client.track(CHANGES_ONLY)
+    ring = form_alone(world)
+    events = [("nodelist", 7, (1, 99), [1]), ("quorum", 7, 0, [(1, MEMBER), (2, VoterState.DEAD)])]
+    assert client.events() == events
+    assert client.info().total == 1
+    latecomer = VotingClient(world)
+    latecomer.track(CHANGES)
+    assert latecomer.events() == events
+    world.votequorum.sync_init((1,), (1,), ring)
+    world.finish_ring()
+    assert client.events() == latecomer.events() == []
+    two_nodes(world)
+    assert [event[0] for event in client.events()] == ["nodelist", "quorum"]
+
+
+def test_the_ring_after_an_unfinished_one_is_reported(world):
+    two_nodes(world)
+    client = VotingClient(world)
+    client.track(CHANGES_ONLY)
+    form_alone(world)
+    client.events()
+    world.form(1)
+    assert [event[0] for event in client.events()] == ["nodelist", "quorum"]
+
+
+def test_a_quorum_device_may_still_vote_for_a_new_ring(world):
+    two_nodes(world)
+    client = VotingClient(world)
+    client.register()
+    world.deliver(1, encode_qdevice_reg(QdeviceReg(1, b"net")))
+    assert world.votequorum.device.registered
+    form_alone(world)
+    assert world.votequorum.claims_quorum
 
 
 def test_no_events_after_disconnect(world: World) -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 import markers
 from simulator.checkers import check_all
-from simulator.history import Configured, Limits
+from simulator.history import Configured, Limits, QuorumChanged
 from simulator.schedules.schedule import NetworkPath
 from totemd.node.voting import BOUND_FILE, LOWER_AFTER_S
 from worlds.detector_world import (
@@ -406,3 +406,33 @@ def test_a_pause_lengthens_only_the_paused_nodes_leases_and_those_that_quorum_ne
         for until in lease.held_until().values():
             pause_s = 20 if holder == 2 or count == 2 else 0
             assert pause_s < until - now < pause_s + 2
+
+
+@pytest.mark.parametrize("leavers", [(3, 4, 5), (1, 2, 4)])
+def test_a_ring_without_a_majority_claims_no_quorum_while_it_synchronizes(leavers):
+    """A node that has left may restart and vote elsewhere before a slow synchronization ends."""
+    world = formed(5)
+    began = world.now
+    for nodeid in leavers:
+        assert lost_quorum(world, began) <= set(leavers)
+        world.leave(nodeid)
+        world.run(1)
+    for nodeid in set(world.hosts) - set(leavers):
+        installed = [event for event in events(world, Configured, began) if event.node == nodeid][-1]
+        losses = [event for event in events(world, QuorumChanged, began) if event.node == nodeid and not event.quorate]
+        assert losses[0].time == installed.time
+    world.start(leavers[0])
+    assert world.run(10, lambda: all(life.node.has_quorum for life in world.living))
+
+
+@pytest.mark.parametrize("quorum", [(), [("auto_tie_breaker", "1")]])
+def test_a_leave_and_a_join_in_one_change_cost_no_quorum(quorum):
+    world = formed(3, quorum=quorum)
+    world.leave(3)
+    world.run(3)
+    began = world.now
+    world.start(3)
+    world.leave(2)
+    world.run(2)
+    assert {event.members for event in events(world, Configured, began) if event.node == 1} == {(1,), (1, 3)}
+    assert 1 not in lost_quorum(world, began)

@@ -2,6 +2,9 @@
 
 A client that uses QUORUM_MODEL_V0 is notified only of the quorum state. With QUORUM_MODEL_V1 it is also told which
 nodes joined and left.
+
+corosync reports each ring once: first its members, then its quorum. totemd can report a loss of quorum before the ring
+has synchronized. The client then gets both events at that moment, and not again afterwards.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,6 +24,7 @@ from totemd.services.quorum import (
     MODEL_NOTIFICATION,
     MembershipChanged,
     QuorumNotification,
+    change_since,
 )
 
 _TRACK_CURRENT: Final = 1
@@ -45,6 +49,9 @@ class QuorumFront:
         self._quorum = services.quorum
         self._send = port.send_event
         self._model = MODEL_NOTIFICATION
+        # The events that were sent before their ring had synchronized.
+        self._early_members: MembershipChanged | None = None
+        self._early_loss: QuorumNotification | None = None
 
     def handle(self, function: int, message: bytes) -> bytes | None:
         request = _REQUESTS[function]
@@ -60,8 +67,31 @@ class QuorumFront:
     def push(self, event: object) -> None:
         """Send a quorum change to the libquorum client. Membership changes are sent only with QUORUM_MODEL_V1."""
         if type(event) is QuorumNotification:
-            self._send(notification(event) if self._model == MODEL_NOTIFICATION else quorum(event))
-        elif type(event) is MembershipChanged and self._model == MODEL_MEMBERSHIP:
+            self._send_quorum(event)
+        elif type(event) is MembershipChanged:
+            self._send_members(event)
+            self._early_members = None
+
+    def _send_quorum(self, event: QuorumNotification) -> None:
+        if event == self._early_loss:
+            self._early_loss = None
+            return
+        awaited = self._quorum.awaited(event.ring)
+        if awaited is not None:
+            self._send_members(awaited)
+            self._early_members = awaited
+        self._early_loss = None if awaited is None else event
+        self._send(notification(event) if self._model == MODEL_NOTIFICATION else quorum(event))
+
+    def _send_members(self, event: MembershipChanged) -> None:
+        early = self._early_members
+        if early is not None:
+            if early.ring == event.ring:
+                return
+            # That ring never synchronized, so the service counts the changes from the ring before it.
+            stayed = set(event.members) - set(event.joined)
+            event = change_since(early.members, stayed, event.members, event.ring)
+        if self._model == MODEL_MEMBERSHIP:
             self._send(nodelist(event))
 
     def _get_quorate(self, message: bytes) -> bytes:
@@ -71,6 +101,8 @@ class QuorumFront:
         (flags,) = _VALUE.unpack_from(message)
         current = bool(flags & (_TRACK_CURRENT | _TRACK_CHANGES))
         changes = bool(flags & (_TRACK_CHANGES | _TRACK_CHANGES_ONLY))
+        if current:
+            self._early_members = self._early_loss = None
         self._quorum.track_start(self, self._model, current=current, changes=changes)
         return b""
 

@@ -40,6 +40,7 @@ from totemd.services.votequorum.rules import (
     apply_reconfigure,
     apply_settings,
     enter_configuration,
+    expects_quorum,
     opens_window,
     tracks_more,
     window_expired,
@@ -187,6 +188,13 @@ class VoteQuorum:
         """Why this node must report no quorum, whatever the votes. It is handled like an expired lease."""
         self._withdrawn = False
         """Whether this node is stopping. That is a bar which nothing lifts."""
+        self._ring_lacks_votes = False
+        """Whether a ring that is still synchronizing has too few votes for the previous ring's verdict to stand."""
+        self._early_loss: QuorumChanged | None = None
+        """The loss of quorum that was reported, after the nodelist, as soon as the newest ring formed.
+
+        corosync sends each of these events once for a ring, so the synchronization does not repeat them.
+        """
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
@@ -262,6 +270,18 @@ class VoteQuorum:
         self._granted, self._withheld = granted, tuple(withheld)
         self._review_lease()
 
+    def confine_to(self, members: Mapping[NodeId, int]) -> None:
+        """Give up the previous ring's quorum at once, unless the new ring has the votes for it.
+
+        `members` maps the new ring's members to their configured votes. A quorum device decides on its vote only during
+        the synchronization, so with one the previous verdict stands until then.
+        """
+        if self.claims_quorum and not self.device.registered and not expects_quorum(self._electorate, members):
+            self._ring_lacks_votes = True
+            self._early_loss = self._loss_event()
+            self._push(self._nodelist_event())
+            self._review_lease()
+
     def bar(self, reason: str) -> None:
         """Report no quorum from now on, even with forced expected votes. An empty `reason` lifts the bar."""
         if not self._withdrawn:
@@ -292,13 +312,14 @@ class VoteQuorum:
 
         A quorum lease is a member's time-limited promise not to vote in a ring without this node.
         """
-        granted, lapsed = self._granted, bool(self._barred)
+        has_other_cause = bool(self._barred) or self._ring_lacks_votes
+        granted, lapsed = self._granted, has_other_cause
         if granted is not None and not lapsed and (self._electorate.quorate or self._host.sync_in_progress):
             lapsed = not self.lease_suffices(granted)
         if lapsed == self._lease_lapsed:
             return False
         self._lease_lapsed = lapsed
-        if lapsed and self._published.quorate and not self._barred:
+        if lapsed and self._published.quorate and not has_other_cause:
             self._host.log(
                 "warning",
                 "quorum lost: too few members confirmed their votes before this node's quorum lease expired; "
@@ -311,11 +332,14 @@ class VoteQuorum:
         if self._published.quorate:
             self._published = QuorumView(False, *self._formed)
             self._quorum_changed(self._published)
-            # Some members may not have announced their votes yet.
-            here, known = self._published.members, {node.nodeid: node for node in self.nodes()}
-            found = (known.get(each, NodeVotes(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
-            states = (VoterState.DEAD, VoterState.MEMBER)
-            self._push(QuorumChanged(False, tuple(replace(node, state=states[node.nodeid in here]) for node in found)))
+            self._push(self._loss_event())
+
+    def _loss_event(self) -> QuorumChanged:
+        # Some members may not have announced their votes yet.
+        here, known = self._formed[1], {node.nodeid: node for node in self.nodes()}
+        found = (known.get(each, NodeVotes(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
+        states = (VoterState.DEAD, VoterState.MEMBER)
+        return QuorumChanged(False, tuple(replace(node, state=states[node.nodeid in here]) for node in found))
 
     @property
     def electorate(self) -> Electorate:
@@ -336,11 +360,17 @@ class VoteQuorum:
 
         Raise ServiceError (NOT_EXIST) if the node has never been seen.
         """
-        return node_info(self._electorate, nodeid, self.device.name, quorate=self.quorate)
+        return node_info(self._reported_electorate(), nodeid, self.device.name, quorate=self.quorate)
 
     def nodes(self) -> tuple[NodeVotes, ...]:
         """Return the state and votes of all nodes ever seen, ascending, without the quorum device."""
-        return tuple(NodeVotes(voter.nodeid, voter.state, voter.votes) for voter in self._electorate.voters)
+        return tuple(NodeVotes(voter.nodeid, voter.state, voter.votes) for voter in self._reported_electorate().voters)
+
+    def _reported_electorate(self) -> Electorate:
+        """Return the votes of the ring that clients were last told of, which may not have synchronized yet."""
+        if self._early_loss is None:
+            return self._electorate
+        return enter_configuration(self._electorate, self._formed[1])
 
     def flags(self) -> tuple[str, ...]:
         """Return the names of the votequorum flags that are set, such as 2Node and Quorate, in display order."""
@@ -640,6 +670,7 @@ class VoteQuorum:
         # They are needed only if a loss of quorum must be reported before synchronization ends.
         if change.kind is MembershipKind.REGULAR:
             self._formed = change.ring, change.members
+            self._early_loss = None
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         if not self._electorate.synchronizing:
@@ -661,7 +692,7 @@ class VoteQuorum:
         self._to_synchronize = self._sync_messages()
         self._announced_expected = self._electorate.own.expected_votes
         self._announcements = {}
-        self._nodelist_pushed = False
+        self._nodelist_pushed = self._early_loss is not None
 
     def sync_process(self) -> bool:
         while self._to_synchronize:
@@ -674,6 +705,8 @@ class VoteQuorum:
         return not self.device.holds_sync
 
     def sync_activate(self) -> None:
+        self._ring_lacks_votes = False
+        reported, self._early_loss = self._early_loss, None
         self._adopt(activate_configuration(self._electorate))
         if self._window_is_over:
             self._window_is_over = False
@@ -686,7 +719,7 @@ class VoteQuorum:
         elif self._members_may_disagree():
             self._reconcile_expected()
         self._update_lease_state()
-        self._publish()
+        self._publish(reported)
         if self._electorate.ends_waiting:
             self.announce()
 
@@ -897,7 +930,8 @@ class VoteQuorum:
             self._publish()
         self.tie_agreement.review()
 
-    def _publish(self) -> None:
+    def _publish(self, reported: QuorumChanged | None = None) -> None:
+        """Tell the quorum service and the clients the verdict. The clients already have the event `reported`."""
         electorate = self._electorate
         if electorate.waiting_for_all:
             info = self.get_info()
@@ -913,7 +947,9 @@ class VoteQuorum:
             )
         self._published = QuorumView(self.quorate, self._ring, electorate.members)
         self._quorum_changed(self._published)
-        self._push(self._quorum_event())
+        event = self._quorum_event()
+        if event != reported:
+            self._push(event)
 
     def _window_expired(self) -> None:
         if self._host.sync_in_progress:
@@ -938,6 +974,8 @@ class VoteQuorum:
             listener.push(event)
 
     def _nodelist_event(self) -> NodelistChanged:
+        if self._early_loss is not None:
+            return NodelistChanged(*self._formed)
         return NodelistChanged(self._ring, self._electorate.members)
 
     def _quorum_event(self) -> QuorumChanged:
