@@ -20,7 +20,7 @@ from totemd.client._plans import ANSWER_S, LEASE_S, RETRY_DELAY_S, Plan, Step, r
 from totemd.client._update import UPDATE_TIMEOUT_S, FileUpdate, Function, update
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
-from totemd.client.protocol import ClientProtocol, unchecked
+from totemd.client.protocol import ClientProtocol
 from totemd.client.requests import Request
 from totemd.client.sockets import reset_after_fork, this_process
 
@@ -374,7 +374,7 @@ class Watch(Closing):
             changes = None
             try:
                 with self._mutex:
-                    changes = self._changes or self._begin(unchecked(files.watch(self._path, since=self.version)))
+                    changes = self._changes or self._begin(files.unchecked(files.watch(self._path, since=self.version)))
                 change = changes.next_event(left_s)
             except (ConnectionLost, CannotConnect):
                 with self._mutex:

@@ -21,7 +21,6 @@ from totemd.client._plans import LEASE_S, Plan, Step, reply_timeout_s
 from totemd.client._update import UPDATE_TIMEOUT_S, FileUpdate, Function, update
 from totemd.client.errors import CannotConnect, ConnectionLost, NotSent
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
-from totemd.client.protocol import unchecked
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
 from totemd.client.sockets import this_process
@@ -59,7 +58,7 @@ class AsyncWatch(Subscription[FileChange]):
             self._resume_from(event.version)
 
     def _resume_from(self, version: int) -> None:
-        self._begin = unchecked(files.watch(self._path, since=version))
+        self._begin = files.unchecked(files.watch(self._path, since=version))
 
 
 class AsyncFiles(BaseClient):

@@ -29,8 +29,10 @@ from totemd.client._umask import with_umask
 from totemd.client.errors import ProtocolError, Rejected
 from totemd.client.protocol import ServerInfo
 from totemd.client.requests import Request
-from totemd.limits import FILES_BUFFER_BYTES, FILES_STEPS_MAX
+from totemd.errors import BadFrame
+from totemd.limits import FILES_BUFFER_BYTES, FILES_STEPS_MAX, FRAME_SIZE_MAX
 from totemd.record import record
+from totemd.releases import Release
 
 T = TypeVar("T")
 
@@ -382,6 +384,33 @@ def _decode_event(name: str, data: object) -> FileChange | None:
     return _record(FileChange, data) if name == "file" else None
 
 
+def unchecked(request: Request[T]) -> Request[T]:
+    """Return a read that is answered from the replica as it is, without asking whether that is current."""
+    arguments = dict(request.arguments)
+    arguments.pop("stale", None)
+    return Request(request.do, arguments, request.decode)
+
+
+def _content_bytes(steps: object) -> int:
+    if not isinstance(steps, list | tuple):
+        return 0
+    contents = (step.get("data") for step in steps if isinstance(step, dict))
+    return sum(len(content) for content in contents if isinstance(content, bytes | bytearray))
+
+
+def _prepare(request: Request[T], store: Release, checks_reads: bool) -> Request[T]:
+    arguments = request.arguments
+    # Encoding would first copy the files' contents three times.
+    if "steps" in arguments and _content_bytes(arguments["steps"]) > FRAME_SIZE_MAX:
+        raise BadFrame("the contents exceed a frame")
+    if "stale" not in arguments:
+        return request
+    # The store of release 0.6 rejects the argument.
+    if store == Release(0, 6):
+        return unchecked(request)
+    return request if checks_reads or arguments["stale"] else unchecked(request)
+
+
 TOTEMD_FILES: Final = ServerInfo(
     program="totemd-files",
     called="totemd-files",
@@ -390,6 +419,7 @@ TOTEMD_FILES: Final = ServerInfo(
     for_whom="check the permissions of the socket's directory; totemd-files itself lets every user connect",
     decode_event=_decode_event,
     buffer_bytes=FILES_BUFFER_BYTES,
+    prepare=_prepare,
 )
 
 

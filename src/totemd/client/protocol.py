@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from contextvars import ContextVar
 from copy import copy
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from totemd.client._liveness import KEEPALIVE, Liveness
 from totemd.client._login import login_name
@@ -30,9 +30,7 @@ from totemd.ids import NO_RING
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
-from totemd.releases import Release, release_of
-
-T = TypeVar("T")
+from totemd.releases import UNKNOWN, Release, release_of
 
 PROTOCOL_VERSION: Final = 1
 
@@ -66,6 +64,8 @@ class ServerInfo:
     """The role that the client declares to this server."""
     checks_reads: bool = True
     """False for totemd's own programs that must work without quorum. They read whatever the replica has."""
+    prepare: Callable[[Request[Any], Release, bool], Request[Any]] | None = None
+    """Returns what to send for a request, given the server's release and `checks_reads`. It may raise BadFrame."""
 
     def for_client(self, role: str = "", *, checks_reads: bool) -> "ServerInfo":
         """Return the same server, for a client that declares `role`."""
@@ -79,6 +79,7 @@ class ServerInfo:
             self.buffer_bytes,
             role,
             checks_reads,
+            self.prepare,
         )
 
 
@@ -175,6 +176,7 @@ class ClientProtocol:
         """
         self._closing_reason: str | None = None
         self.welcome: Welcome | None = None
+        self._release = UNKNOWN
 
     def successor(self) -> "ClientProtocol":
         """Return a fresh protocol state for a reconnect. Its request ids continue from this connection's, so none is
@@ -203,11 +205,6 @@ class ClientProtocol:
         """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if it is too large."""
         request_id = self._next_id
         self._next_id += 1
-        if "stale" in request.arguments:
-            # The store of release 0.6 rejects the argument.
-            is_known = self.welcome is None or release_of(self.welcome.version) != Release(0, 6)
-            if not is_known or not (self.end.checks_reads or request.arguments["stale"]):
-                request = unchecked(request)
         if self._liveness is not None:
             if request.do == "track":
                 self._liveness.add(request_id)
@@ -216,7 +213,7 @@ class ClientProtocol:
                 self._liveness.remove(ended)
         if ledger := LEDGER.get():
             ledger.unanswered[self, request_id] = request.do
-        return request_id, _encode(request_id, request)
+        return request_id, self._encode(request_id, request)
 
     @property
     def silence_timeout_s(self) -> float | None:
@@ -233,7 +230,7 @@ class ClientProtocol:
 
     def post(self, request: Request[None]) -> bytes:
         """Encode a fire-and-forget request, to which the daemon replies only on error. Return the bytes to send."""
-        return _encode(POST, request)
+        return self._encode(POST, request)
 
     def append(self, data: bytes) -> None:
         """Buffer bytes received from the socket."""
@@ -282,6 +279,18 @@ class ClientProtocol:
         """Return the error for a request that was not answered in time."""
         return ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {timeout_s:g} s")
 
+    def _encode(self, request_id: int, request: Request[Any]) -> bytes:
+        prepare = self.end.prepare
+        try:
+            if prepare is not None:
+                request = prepare(request, self._release, self.end.checks_reads)
+            return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
+        except BadFrame as too_big:
+            text = f"the request {request.do} is too large: the limit is {FRAME_SIZE_MAX} bytes, including all data"
+            raise Rejected("too_big", text) from too_big
+        except (OverflowError, ValueError, TypeError) as error:
+            raise Rejected("bad_request", f"{request.do}: {error}") from None
+
     def _read(self, frame: dict[str, Any], size_bytes: int) -> Incoming | None:
         if self.welcome is None:
             return self._read_welcome(frame)
@@ -319,6 +328,7 @@ class ClientProtocol:
         if "hello" not in frame:
             raise ProtocolError(f"the other end of the socket is not {self.end.program}: it did not answer our hello")
         self.welcome = decode_welcome(frame["hello"])
+        self._release = release_of(self.welcome.version)
         return self.welcome
 
     def _read_event(self, frame: dict[str, Any], size_bytes: int) -> Incoming | None:
@@ -341,33 +351,6 @@ class ClientProtocol:
         if self._liveness is not None:
             self._liveness.pushed(of, event)
         return Pushed(of, event, size_bytes + EVENT_COST_BYTES)
-
-
-def unchecked(request: Request[T]) -> Request[T]:
-    """Return a read that is answered from the replica as it is, without asking whether that is current."""
-    arguments = dict(request.arguments)
-    arguments.pop("stale", None)
-    return Request(request.do, arguments, request.decode)
-
-
-def _content_bytes(steps: object) -> int:
-    if not isinstance(steps, list | tuple):
-        return 0
-    contents = (step.get("data") for step in steps if isinstance(step, dict))
-    return sum(len(content) for content in contents if isinstance(content, bytes | bytearray))
-
-
-def _encode(request_id: int, request: Request[Any]) -> bytes:
-    try:
-        # Encoding would first copy the files' contents three times.
-        if "steps" in request.arguments and _content_bytes(request.arguments["steps"]) > FRAME_SIZE_MAX:
-            raise BadFrame("the contents exceed a frame")
-        return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
-    except BadFrame as too_big:
-        text = f"the request {request.do} is too large: the limit is {FRAME_SIZE_MAX} bytes, including all data"
-        raise Rejected("too_big", text) from too_big
-    except (OverflowError, ValueError, TypeError) as error:
-        raise Rejected("bad_request", f"{request.do}: {error}") from None
 
 
 def _error(value: object) -> Refused:

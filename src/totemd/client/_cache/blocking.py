@@ -12,7 +12,6 @@ from totemd.client._cache.subtree import Snapshot, Subtree
 from totemd.client._plans import RELEASE_TIMEOUT_S, RETRY_DELAY_S, Changes, Step, reply_timeout_s, run
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.files import FileChange
-from totemd.client.protocol import unchecked
 from totemd.client.requests import Request
 from totemd.client.sockets import reset_after_fork, this_process
 
@@ -114,12 +113,12 @@ class Cache(Closing):
             if self._is_closed:
                 raise ConnectionLost("this cache was closed")
             watch: Subscription[FileChange] = Subscription(self._connection)
-            self._connection.call(unchecked(files.watch(self._subtree.path)), watch)
+            self._connection.call(files.unchecked(files.watch(self._subtree.path)), watch)
             run(self._subtree.follow(), partial(self._perform, self._connection, watch))
 
     def _perform(self, connection: BlockingConnection, watch: Subscription[FileChange], step: Step) -> object:
         if isinstance(step, Request):
-            request = step if step.arguments.get("stale") else unchecked(step)
+            request = step if step.arguments.get("stale") else files.unchecked(step)
             return connection.call(request, timeout_s=reply_timeout_s(step, connection._timeout_s))
         if not isinstance(step, Changes):
             self._pause(step)
