@@ -498,7 +498,7 @@ class BlockingConnection(Closing):
         If the daemon has been silent for too long, report loss of quorum to the `track` subscriptions.
         """
         silence_s = self._protocol.silence_timeout_s
-        left_s = None if silence_s is None else max(0.0, self._received_at + silence_s - time.monotonic())
+        left_s = time_left_s(None if silence_s is None else self._received_at + silence_s)
         waits_to_limit = left_s is not None and (timeout_s is None or left_s <= timeout_s)
         if self._read_socket(left_s if waits_to_limit else timeout_s, shares=shares):
             self._received_at = time.monotonic()
@@ -615,6 +615,11 @@ def connected(kind: type[C], path: str | os.PathLike[str] | None, protocol: Clie
         raise
     client._path = kept
     return client
+
+
+def time_left_s(deadline: float | None) -> float | None:
+    """Return the seconds until a monotonic `deadline`: 0.0 once it has passed, and None if there is none."""
+    return None if deadline is None else max(0.0, deadline - time.monotonic())
 
 
 def _milliseconds(timeout_s: float | None) -> float | None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from totemd.client._blocking_connection import READY_POLL_S, BlockingConnection, Subscription, open_socket
+from totemd.client._blocking_connection import READY_POLL_S, BlockingConnection, Subscription, open_socket, time_left_s
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError, TryAgain
 from totemd.client.protocol import events_at_disconnect
 from totemd.client.records import DaemonRestarted
@@ -77,7 +77,7 @@ class ReconnectingConnection(BlockingConnection):
             try:
                 if not self._restore(deadline) or done():
                     break
-                return super()._wait_for_events(done, _remaining_s(deadline))
+                return super()._wait_for_events(done, time_left_s(deadline))
             except ConnectionLost:
                 if self._closed:
                     raise
@@ -107,7 +107,7 @@ class ReconnectingConnection(BlockingConnection):
         while self._failure is not None:
             if self._protocol.welcome is self.welcome:
                 self._lost = self._failure
-            pause_s, left_s = self._next_attempt - time.monotonic(), _remaining_s(deadline)
+            pause_s, left_s = self._next_attempt - time.monotonic(), time_left_s(deadline)
             if self._closed:
                 raise self._failure
             if pause_s > 0:
@@ -128,7 +128,7 @@ class ReconnectingConnection(BlockingConnection):
         """Wait for the daemon's handshake after a reconnect, then queue a DaemonRestarted event in every
         subscription.
         """
-        if not super()._wait_for_events(lambda: self._protocol.welcome is not None, _remaining_s(deadline)):
+        if not super()._wait_for_events(lambda: self._protocol.welcome is not None, time_left_s(deadline)):
             return False
         welcome = self._protocol.welcome
         assert welcome is not None
@@ -145,7 +145,7 @@ class ReconnectingConnection(BlockingConnection):
         for ident in earlier:
             subscription = self._subscriptions[ident]
             while not self._resubscribe(ident, subscription):
-                left_s = _remaining_s(deadline)
+                left_s = time_left_s(deadline)
                 if left_s == 0.0:
                     return False
                 self._wait(lambda: self._ready, READY_POLL_S if left_s is None else min(READY_POLL_S, left_s))
@@ -176,7 +176,3 @@ class ReconnectingConnection(BlockingConnection):
 
 def _deadline(timeout_s: float | None) -> float | None:
     return None if timeout_s is None else time.monotonic() + timeout_s
-
-
-def _remaining_s(deadline: float | None) -> float | None:
-    return None if deadline is None else max(0.0, deadline - time.monotonic())
