@@ -4,7 +4,6 @@ import time
 
 import pytest
 
-from lonely_files import LonelyFiles
 from totemd.client import open_files
 from totemd.documents import encode, padded
 from totemd.ownership.rules import Contender, OwnerRecord, Terms
@@ -17,12 +16,6 @@ PATH = "/app/election/leader"
 RESIGNED = padded(encode(OwnerRecord(Contender(), Terms())))
 LEADING = padded(encode(OwnerRecord(Contender("instance", 1), Terms())))
 SETTINGS = b"{}".ljust(len(LEADING))
-
-
-@pytest.fixture(scope="module")
-def socket(tmp_path_factory):
-    with LonelyFiles(tmp_path_factory.mktemp("files")) as lonely:
-        yield lonely.socket
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ from hashlib import sha256
 
 import pytest
 
-from lonely_files import LonelyFiles
 from totemd.client import open_files
 from totemd.files.reserved import is_closed_to_tokens
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
@@ -14,12 +13,6 @@ from worlds.file_trees import restore_at, totemctl
 pytestmark = pytest.mark.realtime
 
 ASIDE = f"{ROOT}/imported-{sha256(b'theirs').hexdigest()[:12]}.nft"
-
-
-@pytest.fixture(scope="module")
-def socket(tmp_path_factory):
-    with LonelyFiles(tmp_path_factory.mktemp("files")) as lonely:
-        yield lonely.socket
 
 
 @pytest.fixture

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from lonely_files import LonelyFiles
 from markers import examples
 from totemd.cli.ctl import main
 from totemd.client import open_files
@@ -46,12 +45,6 @@ def scenarios(test):
     ):
         test = example(before=before, after=after)(test)
     return settings(max_examples=examples(15), deadline=None)(given(before=steps, after=steps)(test))
-
-
-@pytest.fixture(scope="module")
-def socket(tmp_path_factory):
-    with LonelyFiles(tmp_path_factory.mktemp("files")) as lonely:
-        yield lonely.socket
 
 
 @contextmanager
