@@ -1059,9 +1059,9 @@ class Node:
             self._cluster_versions.ring_formed(change.ring.seq)
         for listener in self._membership_listeners:
             listener.push(change)
+        self.sync.membership_changed(change)
         if change.kind is MembershipKind.REGULAR:
             self.voting.ring_formed()
-        self.sync.membership_changed(change)
         self._sync_watchdog.watch()
 
     def token_sent(self) -> None:

@@ -134,7 +134,7 @@ class NodeVoting:
 
     def claims_quorum(self) -> bool:
         if self._votequorum is not None:
-            # While services synchronize, the verdict of the previous ring stands.
+            # While services synchronize, the verdict of the previous ring may still stand.
             return self._votequorum.claims_quorum
         members = self._context.members
         return not self._context.barred and self.suffice(members if self._granted is None else self._granted)

@@ -47,16 +47,6 @@ class MembershipChanged:
     left: tuple[NodeId, ...]
 
 
-def change_since(
-    before: Collection[NodeId], stayed: Collection[NodeId], members: Collection[NodeId], ring: RingId
-) -> MembershipChanged:
-    """Return the event for a client that knows the members `before`. Only those in `stayed` were never away."""
-    kept = set(before).intersection(stayed, members)
-    joined = set(members) - kept
-    left = set(before) - kept
-    return MembershipChanged(ring, tuple(sorted(members)), tuple(sorted(joined)), tuple(sorted(left)))
-
-
 @record
 class QuorumNotification:
     """The event that tells clients whether the ring is quorate.
@@ -86,6 +76,8 @@ class Quorum:
         """What a stop would report. It names the newest ring, which may not have synchronized yet."""
         self._membership = MembershipChanged(NO_RING, (), (), ())
         self._next = self._membership
+        self._stayed: tuple[NodeId, ...] = ()
+        """The members of the newest ring that came with this node from the ring before it."""
         self._listeners: list[tuple[Listener, int]] = []
 
     @property
@@ -100,6 +92,13 @@ class Quorum:
     def awaited(self, ring: RingId) -> MembershipChanged | None:
         """Return the event that will report `ring`, if that ring has formed and is still synchronizing."""
         return self._next if self._membership.ring != ring == self._next.ring else None
+
+    def change_since(self, before: Collection[NodeId], members: Collection[NodeId], ring: RingId) -> MembershipChanged:
+        """Return the event that reports the newest ring to a client that knows the members `before`."""
+        kept = set(before).intersection(self._stayed, members)
+        joined = set(members) - kept
+        left = set(before) - kept
+        return MembershipChanged(ring, tuple(sorted(members)), tuple(sorted(joined)), tuple(sorted(left)))
 
     @property
     def view(self) -> QuorumView:
@@ -147,7 +146,8 @@ class Quorum:
     def provider_changed(self, view: QuorumView) -> None:
         """Store the quorum state that votequorum has calculated, and send it to the subscribed clients.
 
-        Called after each new ring has synchronized, and whenever quorum changes within a ring.
+        Called after each new ring has synchronized, and whenever quorum changes. A loss does not wait for
+        the synchronization.
         """
         if view.quorate != self._quorate:
             if view.quorate:
@@ -179,15 +179,14 @@ class Quorum:
         """Only take note: this service reports a new membership after synchronization."""
         if change.kind is MembershipKind.REGULAR and self._has_provider:
             self._withdrawal = QuorumView(False, change.ring, change.members)
-            stayed = set(change.members) - set(change.joined)
-            self._next = change_since(self._membership.members, stayed, change.members, change.ring)
 
     def retry_pending(self) -> bool:
         """Do nothing and return True. This service never multicasts, so it has no messages to retry."""
         return True
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        self._next = change_since(self._membership.members, transitional, members, ring)
+        self._stayed = transitional
+        self._next = self.change_since(self._membership.members, members, ring)
 
     def sync_process(self) -> bool:
         return True

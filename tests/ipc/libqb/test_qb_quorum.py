@@ -300,6 +300,13 @@ def test_changes_are_counted_from_a_reported_ring_that_never_synchronized():
     assert summaries(client)[0] == ([1, 2, 4], [4], [])
 
 
+def test_a_newcomer_of_a_ring_that_never_synchronized_joins_only_once():
+    world, client, _ = lose_quorum_early(1, 1, 4)
+    client.events()
+    world.form(1, 2, 4)
+    assert summaries(client)[0] == ([1, 2, 4], [2], [])
+
+
 def test_the_current_state_repeats_an_early_loss():
     _, client, _ = lose_quorum_early(1, 1)
     client.events()

@@ -21,8 +21,6 @@ from totemd.services.votequorum.events import (
     NodeVotes,
     QuorumChanged,
 )
-from totemd.totem.api import MembershipKind, RingMembership
-from totemd.totem.causes import Cause, CauseKind
 from totemd.wire.votequorum import NODE_QUORATE, NodeInfo, QdeviceReg, encode_nodeinfo, encode_qdevice_reg
 from worlds.ipc_world import World
 from worlds.library_client import LibraryClient
@@ -281,13 +279,10 @@ def test_a_quorum_change_is_reported_at_once(world: World) -> None:
     assert client.events() == [("quorum", 7, 0, [(1, MEMBER), (2, MEMBER)])]
 
 
-def form_alone(world):
-    """Install a ring of node 1 alone, as far as the node gets before it synchronizes."""
-    ring = RingId(1, 99)
-    world.host.syncing = True
-    change = RingMembership(MembershipKind.REGULAR, ring, (1,), (), (2,), "test", Cause(CauseKind.STARTED))
-    world.votequorum.membership_changed(change)
-    world.votequorum.confine_to({1: 1})
+def form_early(world, *members):
+    """Install a ring of `members` with one vote each, as far as the node gets before it synchronizes."""
+    ring = world.begin_ring(*members)
+    world.votequorum.confine_to(dict.fromkeys(members, 1))
     return ring
 
 
@@ -295,14 +290,13 @@ def test_a_ring_without_the_votes_is_reported_once_when_it_forms(world):
     two_nodes(world)
     client = VotingClient(world)
     client.track(CHANGES_ONLY)
-    ring = form_alone(world)
-    events = [("nodelist", 7, (1, 99), [1]), ("quorum", 7, 0, [(1, MEMBER), (2, VoterState.DEAD)])]
+    ring = form_early(world, 1)
+    events = [("nodelist", 7, (1, ring.seq), [1]), ("quorum", 7, 0, [(1, MEMBER), (2, VoterState.DEAD)])]
     assert client.events() == events
     assert client.info().total == 1
     latecomer = VotingClient(world)
     latecomer.track(CHANGES)
     assert latecomer.events() == events
-    world.votequorum.sync_init((1,), (1,), ring)
     world.finish_ring()
     assert client.events() == latecomer.events() == []
     two_nodes(world)
@@ -313,7 +307,7 @@ def test_the_ring_after_an_unfinished_one_is_reported(world):
     two_nodes(world)
     client = VotingClient(world)
     client.track(CHANGES_ONLY)
-    form_alone(world)
+    form_early(world, 1)
     client.events()
     world.form(1)
     assert [event[0] for event in client.events()] == ["nodelist", "quorum"]
@@ -325,8 +319,48 @@ def test_a_quorum_device_may_still_vote_for_a_new_ring(world):
     client.register()
     world.deliver(1, encode_qdevice_reg(QdeviceReg(1, b"net")))
     assert world.votequorum.device.registered
-    form_alone(world)
+    form_early(world, 1)
     assert world.votequorum.claims_quorum
+
+
+def test_a_client_that_asks_for_changes_after_an_early_loss_gets_the_verdict(world):
+    two_nodes(world)
+    form_early(world, 1)
+    client = VotingClient(world)
+    client.track(CHANGES_ONLY)
+    world.finish_ring()
+    assert client.events() == [("quorum", 7, 0, [(1, MEMBER), (2, VoterState.DEAD)])]
+
+
+def test_a_native_client_hears_of_an_early_loss_once(world):
+    two_nodes(world)
+    client = world.client()
+    client.ok("track")
+    form_early(world, 1)
+    assert [event["event"] for event in client.take()] == ["membership", "membership", "quorum"]
+    world.finish_ring()
+    assert [event["event"] for event in client.take()] == ["synchronized"]
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_newcomers_votes_reach_native_clients_without_a_second_library_verdict(world, is_known):
+    def finish(*others):
+        world.finish_ring(*((nodeid, encode_nodeinfo(NodeInfo(nodeid, 1, 5, 0))) for nodeid in others))
+
+    for others in [(2, 3, 4), (2, 3)] if is_known else [(2, 3)]:
+        world.begin_ring(1, *others)
+        finish(*others)
+    world.votequorum.set_expected(5)
+    world.settle()
+    assert world.votequorum.claims_quorum
+    native, library = world.client(), VotingClient(world)
+    native.ok("track")
+    library.track(CHANGES_ONLY)
+    form_early(world, 1, 4)
+    assert not world.votequorum.claims_quorum
+    finish(4)
+    assert [event["data"]["total_votes"] for event in native.take() if event["event"] == "quorum"] == [1, 2]
+    assert [event[0] for event in library.events()] == ["nodelist", "quorum"]
 
 
 def test_no_events_after_disconnect(world: World) -> None:

@@ -24,7 +24,6 @@ from totemd.services.quorum import (
     MODEL_NOTIFICATION,
     MembershipChanged,
     QuorumNotification,
-    change_since,
 )
 
 _TRACK_CURRENT: Final = 1
@@ -89,8 +88,7 @@ class QuorumFront:
             if early.ring == event.ring:
                 return
             # That ring never synchronized, so the service counts the changes from the ring before it.
-            stayed = set(event.members) - set(event.joined)
-            event = change_since(early.members, stayed, event.members, event.ring)
+            event = self._quorum.change_since(early.members, event.members, event.ring)
         if self._model == MODEL_MEMBERSHIP:
             self._send(nodelist(event))
 

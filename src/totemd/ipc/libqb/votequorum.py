@@ -90,6 +90,11 @@ class VotequorumFront:
         self._port = port
         self._context = 0
         self._tracking = False
+        self._sent_loss: bytes | None = None
+        """The last verdict sent for the current ring, if it was "not quorate".
+
+        A loss can be reported before the ring has synchronized. corosync sends one verdict, so it is not repeated.
+        """
         self._handlers: Final[dict[int, Callable[[bytes], bytes | None]]] = {
             Request.GETINFO: self._get_info,
             Request.SETEXPECTED: self._set_expected,
@@ -126,8 +131,11 @@ class VotequorumFront:
         if isinstance(event, QuorumChanged):
             body = _QUORUM.pack(event.quorate, self._context, len(event.nodes))
             body += b"".join(map(_encode_node_state, event.nodes))
-            self._port.send_event(response(Reply.QUORUM, body=body))
+            if body != self._sent_loss:
+                self._port.send_event(response(Reply.QUORUM, body=body))
+            self._sent_loss = None if event.quorate else body
         elif isinstance(event, NodelistChanged):
+            self._sent_loss = None
             body = _CONTEXT.pack(self._context) + ring_id(event.ring) + _NODE_COUNT.pack(len(event.nodes))
             body += b"".join(map(_NODEID.pack, event.nodes))
             self._port.send_event(response(Reply.NODELIST, body=body))
@@ -170,6 +178,7 @@ class VotequorumFront:
     def _track_start(self, message: bytes) -> bytes:
         context, flags = fields(_TRACKSTART, message)
         former, self._context = self._context, context
+        self._sent_loss = None
         try:
             self._votes.track_start(
                 self,

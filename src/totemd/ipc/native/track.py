@@ -22,6 +22,7 @@ class TrackSubscription:
         self._client = client
         self._ident = ident
         self._keepalive: Keepalive | None = None
+        self._quorum: dict[str, object] | None = None
 
     def start(self) -> None:
         """Subscribe to all future membership changes and, if there is a quorum provider, quorum changes."""
@@ -48,7 +49,10 @@ class TrackSubscription:
             self._client.event(self._ident, "synchronized", {"ring": ring_map(event.ring)})
         elif type(event) is QuorumChanged:
             quorum = _quorum_map(self._services, event.quorate, event.nodes)
-            self._client.event(self._ident, "quorum", quorum)
+            # The end of a synchronization may only confirm a loss that was reported when the ring formed.
+            if quorum != self._quorum:
+                self._quorum = quorum
+                self._client.event(self._ident, "quorum", quorum)
         elif type(event) is ExpectedVotesChanged:
             self._client.event(self._ident, "expected_votes", {"expected_votes": event.expected_votes})
         elif type(event) is Keepalive and (event != self._keepalive or not self._client.backlog_bytes):

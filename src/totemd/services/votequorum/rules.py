@@ -76,12 +76,14 @@ def enter_configuration(
     return with_own_verdict_flags(replace(with_constant, provisional=provisional))
 
 
-def expects_quorum(electorate: Electorate, members: Mapping[NodeId, int]) -> bool:
-    """Return whether a new ring has quorum if its newcomers announce the votes that `members` gives them."""
-    entered = enter_configuration(electorate, tuple(sorted(members)))
+def expects_quorum(entered: Electorate, members: Mapping[NodeId, int]) -> bool:
+    """Return whether a ring has quorum if its newcomers announce the votes that `members` gives them.
+
+    `entered` is the result of `enter_configuration` for that ring.
+    """
     if entered.quorate:
         return True
-    for nodeid in members.keys() - {voter.nodeid for voter in electorate.present()}:
+    for nodeid in members.keys() - {voter.nodeid for voter in entered.present()}:
         newcomer = Voter(nodeid, VoterState.MEMBER, members[nodeid], entered.own.expected_votes, 0)
         entered = entered.with_voter(newcomer)
     return recalculate(entered).quorate

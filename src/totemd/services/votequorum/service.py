@@ -190,11 +190,6 @@ class VoteQuorum:
         """Whether this node is stopping. That is a bar which nothing lifts."""
         self._ring_lacks_votes = False
         """Whether a ring that is still synchronizing has too few votes for the previous ring's verdict to stand."""
-        self._early_loss: QuorumChanged | None = None
-        """The loss of quorum that was reported, after the nodelist, as soon as the newest ring formed.
-
-        corosync sends each of these events once for a ring, so the synchronization does not repeat them.
-        """
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
@@ -273,13 +268,12 @@ class VoteQuorum:
     def confine_to(self, members: Mapping[NodeId, int]) -> None:
         """Give up the previous ring's quorum at once, unless the new ring has the votes for it.
 
-        `members` maps the new ring's members to their configured votes. A quorum device decides on its vote only during
-        the synchronization, so with one the previous verdict stands until then.
+        Call this after `sync_init`. `members` maps the new ring's members to their configured votes. A quorum device
+        decides on its vote only during the synchronization, so with one the previous verdict stands until that ends.
         """
         if self.claims_quorum and not self.device.registered and not expects_quorum(self._electorate, members):
             self._ring_lacks_votes = True
-            self._early_loss = self._loss_event()
-            self._push(self._nodelist_event())
+            self._push_nodelist_once()
             self._review_lease()
 
     def bar(self, reason: str) -> None:
@@ -332,14 +326,11 @@ class VoteQuorum:
         if self._published.quorate:
             self._published = QuorumView(False, *self._formed)
             self._quorum_changed(self._published)
-            self._push(self._loss_event())
-
-    def _loss_event(self) -> QuorumChanged:
-        # Some members may not have announced their votes yet.
-        here, known = self._formed[1], {node.nodeid: node for node in self.nodes()}
-        found = (known.get(each, NodeVotes(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
-        states = (VoterState.DEAD, VoterState.MEMBER)
-        return QuorumChanged(False, tuple(replace(node, state=states[node.nodeid in here]) for node in found))
+            # Some members may not have announced their votes yet.
+            here, known = self._published.members, {node.nodeid: node for node in self.nodes()}
+            found = (known.get(each, NodeVotes(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
+            states = (VoterState.DEAD, VoterState.MEMBER)
+            self._push(QuorumChanged(False, tuple(replace(node, state=states[node.nodeid in here]) for node in found)))
 
     @property
     def electorate(self) -> Electorate:
@@ -360,17 +351,11 @@ class VoteQuorum:
 
         Raise ServiceError (NOT_EXIST) if the node has never been seen.
         """
-        return node_info(self._reported_electorate(), nodeid, self.device.name, quorate=self.quorate)
+        return node_info(self._electorate, nodeid, self.device.name, quorate=self.quorate)
 
     def nodes(self) -> tuple[NodeVotes, ...]:
         """Return the state and votes of all nodes ever seen, ascending, without the quorum device."""
-        return tuple(NodeVotes(voter.nodeid, voter.state, voter.votes) for voter in self._reported_electorate().voters)
-
-    def _reported_electorate(self) -> Electorate:
-        """Return the votes of the ring that clients were last told of, which may not have synchronized yet."""
-        if self._early_loss is None:
-            return self._electorate
-        return enter_configuration(self._electorate, self._formed[1])
+        return tuple(NodeVotes(voter.nodeid, voter.state, voter.votes) for voter in self._electorate.voters)
 
     def flags(self) -> tuple[str, ...]:
         """Return the names of the votequorum flags that are set, such as 2Node and Quorate, in display order."""
@@ -670,7 +655,6 @@ class VoteQuorum:
         # They are needed only if a loss of quorum must be reported before synchronization ends.
         if change.kind is MembershipKind.REGULAR:
             self._formed = change.ring, change.members
-            self._early_loss = None
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         if not self._electorate.synchronizing:
@@ -692,21 +676,18 @@ class VoteQuorum:
         self._to_synchronize = self._sync_messages()
         self._announced_expected = self._electorate.own.expected_votes
         self._announcements = {}
-        self._nodelist_pushed = self._early_loss is not None
+        self._nodelist_pushed = False
 
     def sync_process(self) -> bool:
         while self._to_synchronize:
             if not self._host.multicast(self._to_synchronize[0]):
                 return False
             del self._to_synchronize[0]
-        if not self._nodelist_pushed:
-            self._nodelist_pushed = True
-            self._push(self._nodelist_event())
+        self._push_nodelist_once()
         return not self.device.holds_sync
 
     def sync_activate(self) -> None:
         self._ring_lacks_votes = False
-        reported, self._early_loss = self._early_loss, None
         self._adopt(activate_configuration(self._electorate))
         if self._window_is_over:
             self._window_is_over = False
@@ -719,7 +700,7 @@ class VoteQuorum:
         elif self._members_may_disagree():
             self._reconcile_expected()
         self._update_lease_state()
-        self._publish(reported)
+        self._publish()
         if self._electorate.ends_waiting:
             self.announce()
 
@@ -930,8 +911,7 @@ class VoteQuorum:
             self._publish()
         self.tie_agreement.review()
 
-    def _publish(self, reported: QuorumChanged | None = None) -> None:
-        """Tell the quorum service and the clients the verdict. The clients already have the event `reported`."""
+    def _publish(self) -> None:
         electorate = self._electorate
         if electorate.waiting_for_all:
             info = self.get_info()
@@ -947,9 +927,7 @@ class VoteQuorum:
             )
         self._published = QuorumView(self.quorate, self._ring, electorate.members)
         self._quorum_changed(self._published)
-        event = self._quorum_event()
-        if event != reported:
-            self._push(event)
+        self._push(self._quorum_event())
 
     def _window_expired(self) -> None:
         if self._host.sync_in_progress:
@@ -973,9 +951,12 @@ class VoteQuorum:
         for listener in list(self._listeners):
             listener.push(event)
 
+    def _push_nodelist_once(self) -> None:
+        if not self._nodelist_pushed:
+            self._nodelist_pushed = True
+            self._push(self._nodelist_event())
+
     def _nodelist_event(self) -> NodelistChanged:
-        if self._early_loss is not None:
-            return NodelistChanged(*self._formed)
         return NodelistChanged(self._ring, self._electorate.members)
 
     def _quorum_event(self) -> QuorumChanged:
