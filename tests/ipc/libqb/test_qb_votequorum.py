@@ -332,6 +332,17 @@ def test_a_client_that_asks_for_changes_after_an_early_loss_gets_the_verdict(wor
     assert client.events() == [("quorum", 7, 0, [(1, MEMBER), (2, VoterState.DEAD)])]
 
 
+def test_a_client_that_tracks_again_gets_the_same_loss_again(world):
+    client = VotingClient(world)
+    two_nodes(world)
+    form_early(world, 1)
+    client.track(CURRENT)
+    verdict = client.events()[-1]
+    client.track(CHANGES_ONLY)
+    world.finish_ring()
+    assert client.events() == [verdict]
+
+
 def test_a_native_client_hears_of_an_early_loss_once(world):
     two_nodes(world)
     client = world.client()

@@ -13,14 +13,14 @@ PATIENCE_S = 2.2 * TOKEN_MS / 1000
 WAYS = ("both", "to it", "from it")
 
 
-def just_formed(count, seed=0, *, token_ms=TOKEN_MS, silence_ms=1000, quorum=(), quarantine_wait_ms=0):
+def just_formed(count, seed=0, *, token_ms=TOKEN_MS, silence_ms=1000, quorum=(), quarantine_wait_ms=0, votes=()):
     """Return a ring that has just synchronized. With `silence_ms` None the file has no such line."""
     totem = [("token", str(token_ms)), ("token_coefficient", "0")]
     if silence_ms is not None:
         totem.append(("silence", str(silence_ms)))
     if quarantine_wait_ms:
         totem.append(("quarantine_wait", str(quarantine_wait_ms)))
-    world = World(count, seed, totem=totem, quorum=quorum)
+    world = World(count, seed, totem=totem, quorum=quorum, votes=votes)
     # The production value. With a smaller margin, a new ring waits for the disk.
     world.ring_seq_margin = RING_SEQ_MARGIN
     for nodeid in world.hosts:

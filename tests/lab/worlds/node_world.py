@@ -15,12 +15,14 @@ LOCAL = NetworkPath(delay_s=0.0005, jitter=0.6)
 class World(simulated.World):
     """A simulated cluster in which violations are errors. `totem` and `quorum` are lines for those sections."""
 
-    def __init__(self, count, seed=0, *, totem=(), quorum=(), path=LOCAL, one_socket=False, history=False, links=0):
+    def __init__(
+        self, count, seed=0, *, totem=(), quorum=(), path=LOCAL, one_socket=False, history=False, links=0, votes=()
+    ):
         totem = (("token", "300"), *totem)
         schedule = Schedule(
             seed,
             count,
-            (1,) * count,
+            votes or (1,) * count,
             path,
             totem,
             quorum,

@@ -425,9 +425,23 @@ def test_a_ring_without_a_majority_claims_no_quorum_while_it_synchronizes(leaver
     assert world.run(10, lambda: all(life.node.has_quorum for life in world.living))
 
 
-@pytest.mark.parametrize("quorum", [(), [("auto_tie_breaker", "1")]])
-def test_a_leave_and_a_join_in_one_change_cost_no_quorum(quorum):
-    world = formed(3, quorum=quorum)
+def test_a_newcomer_without_a_vote_does_not_prolong_the_claim():
+    world = formed(3, votes=(1, 1, 0))
+    world.leave(3)
+    world.run(3)
+    began = world.now
+    world.start(3)
+    world.leave(2)
+    world.run(2)
+    installed = [event for event in events(world, Configured, began) if event.node == 1]
+    assert [event.members for event in installed] == [(1,), (1, 3)]
+    losses = [event for event in events(world, QuorumChanged, began) if event.node == 1 and not event.quorate]
+    assert losses[0].time == installed[-1].time
+
+
+@pytest.mark.parametrize("options", [{}, {"quorum": [("auto_tie_breaker", "1")]}, {"silence_ms": 0}])
+def test_a_leave_and_a_join_in_one_change_cost_no_quorum(options):
+    world = formed(3, **options)
     world.leave(3)
     world.run(3)
     began = world.now
