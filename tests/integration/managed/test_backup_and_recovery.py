@@ -118,6 +118,10 @@ def test_old_data_revives_no_credential_unless_asked(site, tmp_path, options):
         return tokens, [one["state"] for one in host.ask("invite", "--list")["tickets"]].count("open")
 
     site.power_off(hake)
+    # If the cluster version was committed after the copy, the revocations are in a file that the copy lacks.
+    for path in hake.state.iterdir():
+        if path.is_file() and not path.name.startswith("files"):
+            path.unlink()
     shutil.copytree(old_disk, hake.state, dirs_exist_ok=True)
     hake.start()
     hake.store.start()
