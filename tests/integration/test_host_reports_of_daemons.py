@@ -76,8 +76,8 @@ def test_a_hung_mount_is_reported_and_blocks_nothing(make_loopback, tmp_path, mo
             server = int(Path(f"/proc/{mount.pid}/task/{mount.pid}/children").read_text())
             os.kill(server, signal.SIGSTOP)
             expect(lab, "files_mount", "failed", "on node 2 does not answer")
-            # The main thread, one probe that hangs, and the reclaim of removed files.
-            assert len(os.listdir(f"/proc/{mount.pid}/task")) == 3
+            # The main thread, one probe that hangs, the reclaim of removed files, and the search for directory locks.
+            assert len(os.listdir(f"/proc/{mount.pid}/task")) == 4
             os.kill(server, signal.SIGCONT)
             expect(lab, "files_mount", "passed")
             os.kill(server, signal.SIGSTOP)
