@@ -1,8 +1,6 @@
 # Development commands. The virtual environment is created on first use and updated when the requirements change.
 
-# Unless PYTHON is given, .venv may get a faster build of the same version.
-VENV_PYTHON := $(or $(PYTHON),"$$(python3 tests/lab/fastest_python.py)")
-PYTHON ?= python3
+# PYTHON=/path/to/python3.15 names the interpreter, if packaging/python does not find it.
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
@@ -30,6 +28,9 @@ LOCKED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.
 
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
+# $(call environment,DIRECTORY): create a virtual environment, unless it exists and has the right version of Python.
+environment = { test -x $1/bin/pip && PYTHON=$1/bin/python packaging/python >/dev/null 2>&1; } || \
+	{ python=$$(packaging/python) && "$$python" -m venv --clear $1; }
 
 .PHONY: help demo test test-changed test-gate test-system test-all test-tutorial test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench simulate fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
 
@@ -70,8 +71,9 @@ $(VENV)/testable: WANTED := ".[test]" --no-compile
 $(VENV)/installed: WANTED := ".[dev]" --no-compile
 $(VENV)/installed: INCLUDED := $(VENV)/testable
 $(VENV)/runnable $(VENV)/testable $(VENV)/installed: pyproject.toml constraints.txt
+	@$(call environment,$(VENV))
 	@echo "Installing into $(VENV) (log: $@.log)"
-	@$(call logged,$@.log,{ test -x $(BIN)/pip || $(VENV_PYTHON) -m venv $(VENV); } && $(BIN)/python $(INSTALL) --editable $(WANTED))
+	@$(call logged,$@.log,$(BIN)/python $(INSTALL) --editable $(WANTED))
 	@touch $(VENV)/runnable $(INCLUDED) $@
 
 # Installs only an extra's requirements: ".[docs]" would also rebuild totemd, which takes longer.
@@ -81,9 +83,9 @@ $(VENV)/%-installed: $(VENV)/installed
 	@$(call logged,$@.log,$(BIN)/python $(INSTALL) --no-compile --requirement $(VENV)/$*-requirements.txt)
 	@touch $@
 
-# One file for all supported versions of Python. Versions that still fit are kept, unless LOCK_ARGS=--upgrade.
+# Versions that still fit are kept, unless LOCK_ARGS=--upgrade.
 lock:
-	uv pip compile pyproject.toml --quiet --universal --python-version 3.11 $(addprefix --extra=,dev docs fuzz mutate bench) \
+	uv pip compile pyproject.toml --quiet --universal --python-version 3.15 $(addprefix --extra=,dev docs mutate bench) \
 		--no-annotate --custom-compile-command "make lock" --output-file constraints.txt $(LOCK_ARGS)
 
 demo: $(VENV)/runnable
@@ -136,9 +138,8 @@ test-tutorial: $(VENV)/installed
 debian-image: $(VENV)/installed
 	PYTHONPATH=tests/lab $(BIN)/python -c 'from totemd_lab.kernels.image import build_debian; build_debian()'
 
-# The emulated hosts run the compiled build with Debian's Python.
 before-kernels:
-	@$(MAKE) --jobs=2 --no-print-directory PYTHON=/usr/bin/python3 .venv-compiled/installed debian-image
+	@$(MAKE) --jobs=2 --no-print-directory .venv-compiled/installed debian-image
 
 # The tests share one cluster, so the first failure ends the run.
 test-kernels: before-kernels
@@ -147,7 +148,7 @@ test-kernels: before-kernels
 simulate: $(VENV)/runnable
 	@PYTHONPATH=tests/lab $(BIN)/python -m simulator $(SIMULATE_ARGS)
 
-fuzz: $(VENV)/fuzz-installed
+fuzz: $(VENV)/testable
 	$(BIN)/python tests/fuzz/run_fuzz.py --seconds $(SECONDS)
 
 mutate: $(VENV)/mutate-installed
@@ -164,14 +165,13 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 
 # Names and checksums, replaced only when they differ: modification times do not show that a file was deleted.
 .venv-compiled/sources: FORCE
-	@mkdir -p $(@D)
+	@$(call environment,$(@D))
 	@find $(SHIPPED) constraints.txt -name __pycache__ -prune -o -type f -exec sha256sum {} + | LC_ALL=C sort >$@.new
 	@if cmp -s $@.new $@; then rm $@.new; else mv $@.new $@; fi
 
 # The compiled build has its own environment, so that stale extension modules cannot shadow the source.
 .venv-compiled/installed: .venv-compiled/sources
 	@echo "Compiling into $(@D) (log: $@.log)"
-	@test -x $(@D)/bin/python || $(PYTHON) -m venv $(@D)
 	@$(call logged,$@.log,$(LOCKED_BUILD) TOTEMD_COMPILE_CACHE="$(TOTEMD_COMPILE_CACHE)" $(@D)/bin/python $(INSTALL) ".[web]")
 	@touch $@
 
@@ -219,4 +219,4 @@ image-test: test-bytecode
 	$(BIN)/pytest --suite system tests/image $(PYTEST_ARGS)
 
 clean:
-	rm -rf $(VENV) .venv-compiled .venv-default .venv-newest build/compiled build/man build/completion build/site build/mutate build/kernels build/image build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled .venv-newest build/compiled build/man build/completion build/site build/mutate build/kernels build/image build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -94,23 +94,26 @@ def test_importing_a_probe_does_not_run_it():
         assert not [node for node in body[1:] if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)], name
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14", "3.15"])
-def test_each_requirement_is_locked_for_each_python_of_the_forge(python):
-    assert f'"{python}"' in (ROOT / ".github/workflows/ci.yml").read_text()
-
-    def applicable(lines):
-        environment = {"python_version": python, "python_full_version": f"{python}.0"}
-        return [each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(environment)]
-
+def test_each_requirement_is_locked():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = [
         line for name, lines in project["optional-dependencies"].items() if name != "compression" for line in lines
     ]
     lines = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
-    locked = {each.name: str(each.specifier).removeprefix("==") for each in applicable(lines)}
-    for wanted in applicable(project["dependencies"] + extras):
+    locked = {each.name: str(each.specifier).removeprefix("==") for each in map(Requirement, lines)}
+    for wanted in map(Requirement, project["dependencies"] + extras):
         version = locked.get(canonicalize_name(wanted.name))
         assert wanted.name == "totemd" or (version and version in wanted.specifier), f"run `make lock` for {wanted}"
+
+
+@pytest.mark.parametrize("target", ["demo", "test", "compiled"])
+def test_make_says_how_to_get_python(tmp_path, target):
+    for name in ("Makefile", "packaging", "pyproject.toml", "constraints.txt"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    done = run("make", "--silent", f"--directory={tmp_path}", target, "PYTHON=false")
+    advice, _ = done.stderr.splitlines()
+    assert "uv python install 3.15" in advice
+    assert (done.returncode, done.stdout) == (2, "")
 
 
 def test_one_part_has_the_newest_libraries():

@@ -18,14 +18,10 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  # What a contributor runs, as an ordinary user, on each supported version of Python.
+  # What a contributor runs, as an ordinary user.
   basic:
     runs-on: ubuntu-latest
     timeout-minutes: 15
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -33,7 +29,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make demo
       - run: make test PYTEST_ARGS=--failures-at-once
 
@@ -49,12 +45,22 @@ jobs:
       # and an init process that reaps the daemons they kill.
       image: debian:12
       options: --privileged --init --shm-size 2g
+    env:
+      # Not in root's home, because tests run Python as other users.
+      UV_PYTHON_INSTALL_DIR: /opt/python
+      UV_PYTHON_BIN_DIR: /usr/local/bin
     steps:
-      # Without git, the checkout would be an archive. The compatibility tests build earlier commits.
-      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends git ca-certificates
+      # Without git, the checkout would be an archive. The compatibility tests build earlier commits. Node.js needs libatomic.
+      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends git ca-certificates libatomic1
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
           persist-credentials: false
+      # setup-python has no builds for Debian. uv installs the version in .python-version.
+      - uses: astral-sh/setup-uv@v7
+      - run: uv python install
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.part != 'short' && format('--part {0}', matrix.part) || '' }}

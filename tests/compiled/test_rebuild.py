@@ -44,8 +44,10 @@ def clone(tmp_path: Path) -> Path:
     shutil.copy(ROOT / "Makefile", tmp_path)
     for name in FILES:
         write(tmp_path / name, "first")
-    write(tmp_path / ".venv-compiled/bin/python", "#!/bin/sh\ntouch called\n")
-    (tmp_path / ".venv-compiled/bin/python").chmod(0o755)
+    programs = {".venv-compiled/bin/python": "touch called", ".venv-compiled/bin/pip": "", "packaging/python": ""}
+    for name, command in programs.items():
+        write(tmp_path / name, f"#!/bin/sh\n{command}\n")
+        (tmp_path / name).chmod(0o755)
     assert rebuilds(tmp_path)
     return tmp_path
 

@@ -9,7 +9,7 @@ _UNLOCKED = ("totemd", "pip", "setuptools")
 
 
 def locked() -> set[tuple[str, str]]:
-    """Return the locked names and versions, for all versions of Python."""
+    """Return the locked names and versions."""
     return set(re.findall(r"^(\S+)==(\S+)", CONSTRAINTS.read_text(), re.MULTILINE))
 
 
