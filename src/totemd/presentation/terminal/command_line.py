@@ -134,6 +134,11 @@ class Parser(argparse.ArgumentParser):
     It also understands the word `help`, and notices when an option's value replaces an earlier one.
     """
 
+    def __init__(self, *arguments: Any, **details: Any) -> None:
+        super().__init__(*arguments, **details)
+        # argparse would colour a text whenever standard output is a terminal, wherever the text then goes.
+        self.color = False
+
     def error(self, message: str) -> NoReturn:
         raise WrongUsage(f"{message} (see {self.prog} --help)", self.format_usage())
 
