@@ -180,6 +180,22 @@ def test_applying_an_export_changes_nothing(values):
         assert read[key] == (tuple(sorted(value)) if key in ("after", "apart_from") else value)
 
 
+def test_toml_1_1_is_read():
+    newer = '[service]\nweb = {\n  unit = "web", # }\n  check-command = "test \\x41",\n}\n'
+    older = f'{WEB}check-command = "test A"'
+    assert parse(newer, "f").services["web"].settings == parse(older, "f").services["web"].settings
+    with pytest.raises(InvalidDocument, match="f, line 6: invalid name"):
+        parse(f'{newer}"\\e" = {{}}', "f")
+
+
+def test_an_export_has_none_of_the_additions_of_toml_1_1(cluster):
+    """The previous release reads only TOML 1.0, which has no \\e, no \\x and no inline tables of several lines."""
+    cluster.define("web", acknowledged=("missing:" + "".join(map(chr, range(300))),))
+    text = export(cluster.definitions, {})
+    assert set(re.findall(r"\\(.)", text)) == {"\\", '"', "U"}
+    assert "= {" not in text
+
+
 def test_no_truncated_export_changes_anything(cluster):
     cluster.define("db")
     cluster.define("web", watchdog_s=30)

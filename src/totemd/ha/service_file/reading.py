@@ -140,10 +140,8 @@ def _load(text: str, source: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        cause, _, place = str(error).rpartition(" (at ")
-        position = re.match(r"line (\d+)", place)
-        number = min(int(position[1]), len(lines)) if position else len(lines)
-        raise refusal(number, f"invalid TOML: {cause}{_syntax_advice(cause, lines[number - 1])}") from None
+        number = min(error.lineno, len(lines))
+        raise refusal(number, f"invalid TOML: {error.msg}{_syntax_advice(error.msg, lines[number - 1])}") from None
     except (RecursionError, ValueError):
         raise InvalidDocument(f"{printable(source)} has a value that is too long or nested too deeply") from None
 

@@ -1,4 +1,4 @@
-"""Writes the settings of services as TOML."""
+"""Writes the settings of services as TOML 1.0, which every release and other tools can read."""
 
 from collections.abc import Mapping
 from typing import Any, Final
