@@ -369,7 +369,7 @@ def missing(options: Options) -> str | None:
     if ETCD in options.engines:
         absent += [] if shutil.which("etcd") else ["etcd (etcd-server)"]
         has_client = find_spec("grpc") and find_spec("google") and find_spec("google.protobuf")
-        absent += [] if has_client else ["grpcio and protobuf (pip install 'totemd[bench]')"]
+        absent += [] if has_client else ["grpcio and protobuf (make .venv/bench-installed)"]
     return f"needs {', '.join(absent)}" if absent else None
 
 
@@ -393,7 +393,7 @@ def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -
                 files = plots.draw(results, arguments.plots, "\n".join(about))
             print("pictures:", *files)
         except ImportError:
-            print("no pictures: they need matplotlib (pip install 'totemd[bench]')", file=sys.stderr)
+            print("no pictures: they need matplotlib (make .venv/bench-installed)", file=sys.stderr)
 
 
 def _show_earlier(arguments: argparse.Namespace) -> int:

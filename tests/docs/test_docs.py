@@ -97,6 +97,13 @@ def test_links_resolve(page: Path) -> None:
         assert not anchor or anchor in anchors(target), link
 
 
+def test_nothing_advises_to_install_totemd_from_an_index() -> None:
+    """totemd is on no index, so anyone could publish a package under its name."""
+    by_name = re.compile(r"""(?:pip[3x]?|uv(?: tool)?) (?:install|add)(?: -\S+)* ['"]?totemd(?:-patroni)?(?![\w/-])""")
+    sources = [file for directory in ("src", "bench", "examples") for file in (ROOT / directory).rglob("*.py")]
+    assert [file for file in (*MANUAL, *sources) if by_name.search(file.read_text())] == []
+
+
 def test_the_evidence_of_the_guarantees_exists() -> None:
     evidence = (ROOT / "docs/guarantees.md").read_text().partition("\n## Evidence\n")[2].partition("\n## ")[0]
     tests, properties = re.findall(r"`(test[^`]*)`", evidence), re.findall(r'"[^"]+"', evidence)

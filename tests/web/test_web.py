@@ -293,7 +293,7 @@ def test_login_without_the_service_says_how_to_start_it(tmp_path, capsys):
 def test_missing_libraries_are_named(monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "hypercorn", None)
     assert ctl.main(["web", "serve"]) == 1
-    assert "(hypercorn): pip install 'totemd[web]'" in capsys.readouterr().err
+    assert re.search(r"\(hypercorn\).* -m pip install '\.\[web\]'", capsys.readouterr().err)
 
 
 def test_listen_address_is_validated(tmp_path, capsys):

@@ -77,7 +77,9 @@ def _serve(arguments: Namespace) -> int:
         import msgspec
         import starlette
     except ModuleNotFoundError as error:
-        raise CommandError(f"the web UI needs a missing library ({error.name}): pip install 'totemd[web]'") from None
+        # Only an installation by pip can lack them.
+        advice = f"in totemd's source tree, run {sys.executable} -m pip install '.[web]'"
+        raise CommandError(f"the web UI needs a missing library ({error.name}): {advice}") from None
     del hypercorn, jinja2, markdown_it, msgspec, starlette
     from totemd.host.core_files import disable_core_dumps
     from totemd.host.loop import run_trio
