@@ -26,10 +26,10 @@ def record(cls: type[T]) -> type[T]:
 
     Fields may have default values, but `default_factory` and `ClassVar` are not supported.
     """
-    annotations = cls.__annotations__
+    names = _field_names(cls)
     members = {name: value for name, value in vars(cls).items() if name not in ("__dict__", "__weakref__")}
     inherited: dict[str, Any] = getattr(cls, "_record_defaults", {})
-    defaults = inherited | {name: members.pop(name, MISSING) for name in annotations}
+    defaults = inherited | {name: members.pop(name, MISSING) for name in names}
     compared = _getter(tuple(name for name, it in defaults.items() if not isinstance(it, Field) or it.compare))
 
     def __eq__(self: object, other: object) -> bool:  # noqa: N807 - becomes the class's method
@@ -40,7 +40,7 @@ def record(cls: type[T]) -> type[T]:
 
     members |= {
         "__qualname__": cls.__qualname__,
-        "__slots__": tuple(name for name in annotations if name not in inherited),
+        "__slots__": tuple(name for name in names if name not in inherited),
         "__match_args__": tuple(defaults),
         "__init__": _constructor(cls.__qualname__, defaults),
         "__eq__": __eq__,
@@ -51,6 +51,16 @@ def record(cls: type[T]) -> type[T]:
     made = type(cls.__name__, cls.__bases__, members)
     _add_shared_members(made, tuple(defaults))
     return made
+
+
+def _field_names(cls: type) -> tuple[str, ...]:
+    try:
+        return tuple(cls.__annotations__)
+    except NameError:
+        # A field's type is defined later. This way is slower, and the distribution's Python lacks it.
+        from annotationlib import Format, get_annotations
+
+        return tuple(get_annotations(cls, format=Format.FORWARDREF))
 
 
 class _Metadata:

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable
 from functools import cached_property
-from typing import Annotated, Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import Annotated, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, get_args, get_type_hints
 
 from totemd.admin.session import Session
 from totemd.record import record
@@ -30,13 +30,13 @@ class Field:
     """Whether the API takes the argument from the query even if there is a JSON body."""
 
 
-Name: TypeAlias = Annotated[str, Field("Name", 1, 255, r"^[^\x00]+$")]
+Name = Annotated[str, Field("Name", 1, 255, r"^[^\x00]+$")]
 _NODE: Final = Field("Name or id of the node", 1, 255, r"^[^\x00]+$", api_name="nodeid")
-NodeName: TypeAlias = Annotated[str, _NODE]
-OnNode: TypeAlias = Annotated[str | None, _NODE]
+NodeName = Annotated[str, _NODE]
+OnNode = Annotated[str | None, _NODE]
 """The node that an operation with a `node_route` acts on. None means the one that got the request."""
-Stale: TypeAlias = Annotated[bool, Field("Accept data that may be outdated", api_name="allow_stale")]
-Timeout: TypeAlias = Annotated[float, Field("Seconds to wait", local=True)]
+Stale = Annotated[bool, Field("Accept data that may be outdated", api_name="allow_stale")]
+Timeout = Annotated[float, Field("Seconds to wait", local=True)]
 
 
 @record

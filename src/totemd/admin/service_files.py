@@ -29,10 +29,10 @@ from totemd.record import record, replace
 APPLY_S: Final = 900.0
 
 _Show: TypeAlias = Callable[[Sequence[ServiceDifference], Mapping[str, Preview]], None]
-_Shown: TypeAlias = Annotated[_Show, Field("Receives the differences before any change", local=True)]
-_Force: TypeAlias = Annotated[bool, Field("Go ahead although the nodes object, or none can run a service")]
-_DryRun: TypeAlias = Annotated[bool, Field("Only check, and return the differences")]
-_Plan: TypeAlias = Annotated[
+_Shown = Annotated[_Show, Field("Receives the differences before any change", local=True)]
+_Force = Annotated[bool, Field("Go ahead although the nodes object, or none can run a service")]
+_DryRun = Annotated[bool, Field("Only check, and return the differences")]
+_Plan = Annotated[
     str | None,
     Field("The `plan` of a dry run. Any other plan changes nothing", pattern=f"^[0-9a-f]{{{DIGEST_LENGTH}}}$"),
 ]

@@ -4,7 +4,7 @@ import re
 import shlex
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal
 
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
@@ -33,15 +33,15 @@ from totemd.record import record, replace
 
 WAIT_S: Final = 30.0
 RISKS_HELP: Final = "The ids of the risks to accept, separated by commas"
-Wait: TypeAlias = Annotated[float, Field("Seconds to wait for the result; 0 means not at all", 0, 60, in_query=True)]
-_Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 255, api_name="nodeid")]
-_Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
-_Live: TypeAlias = Annotated[bool, Field("Move virtual machines live or not at all", in_query=True)]
-_Save: TypeAlias = Annotated[bool, Field("Save and resume virtual machines instead of moving them live", in_query=True)]
-_Discard: TypeAlias = Annotated[bool, Field("Boot virtual machines whose memory does not load", in_query=True)]
-_DryRun: TypeAlias = Annotated[bool, Field("Only say how each service would move", in_query=True)]
-_Event: TypeAlias = Annotated[Literal["failure", "drain"], Field("What happens to the node")]
-Risks: TypeAlias = Annotated[str | None, Field(RISKS_HELP, in_query=True)]
+Wait = Annotated[float, Field("Seconds to wait for the result; 0 means not at all", 0, 60, in_query=True)]
+_Target = Annotated[str | None, Field("Name or id of the node", 1, 255, api_name="nodeid")]
+_Show = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
+_Live = Annotated[bool, Field("Move virtual machines live or not at all", in_query=True)]
+_Save = Annotated[bool, Field("Save and resume virtual machines instead of moving them live", in_query=True)]
+_Discard = Annotated[bool, Field("Boot virtual machines whose memory does not load", in_query=True)]
+_DryRun = Annotated[bool, Field("Only say how each service would move", in_query=True)]
+_Event = Annotated[Literal["failure", "drain"], Field("What happens to the node")]
+Risks = Annotated[str | None, Field(RISKS_HELP, in_query=True)]
 
 NODE_ROWS_MAX: Final = 32 * FEW_SERVICES_MAX
 """This bounds the result of a change, which the daemons keep for a repeated request."""

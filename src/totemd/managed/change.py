@@ -6,14 +6,14 @@ bound, and violations raise BadPacket.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeAlias, cast, get_args
+from typing import Any, Final, Literal, cast, get_args
 
 import msgpack
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 
-Kind: TypeAlias = Literal["create", "edit", "join", "count", "abort-join", "remove", "leave", "rotate-key", "rollback"]
+Kind = Literal["create", "edit", "join", "count", "abort-join", "remove", "leave", "rotate-key", "rollback"]
 KINDS: Final[tuple[str, ...]] = get_args(Kind)
 
 # The text must fit into one ring message together with any new keys. A configuration with 64 nodes has about 10 KiB.

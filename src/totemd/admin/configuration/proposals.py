@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import fields
 from functools import partial
-from typing import Annotated, Final, TypeAlias, TypeVar
+from typing import Annotated, Final, TypeVar
 
 from totemd.admin.background import BackgroundCall
 from totemd.admin.errors import CommandError
@@ -37,8 +37,8 @@ TIMEOUT_WAIT_S: Final = 5.0
 DECISION_TIMEOUT_S: Final = 300.0
 """The daemon ends a stalled change much sooner, but the change may be queued behind others."""
 
-Comment: TypeAlias = Annotated[str, Field("Comment for the history", 0, WHAT_MAX)]
-RollbackAfter: TypeAlias = Annotated[float, Field("Seconds without quorum until the rollback", 1, ROLLBACK_AFTER_MAX_S)]
+Comment = Annotated[str, Field("Comment for the history", 0, WHAT_MAX)]
+RollbackAfter = Annotated[float, Field("Seconds without quorum until the rollback", 1, ROLLBACK_AFTER_MAX_S)]
 
 
 @record

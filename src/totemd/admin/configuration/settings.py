@@ -1,6 +1,6 @@
 """The operations on one setting of the configuration, such as the failure timeout `totem.silence`."""
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from totemd.admin.configuration import proposals
 from totemd.admin.configuration.proposals import Change, Comment, RollbackAfter, as_invalid
@@ -26,7 +26,7 @@ from totemd.redaction import without_secrets
 ATTEMPTS_MAX: Final = 100
 """The maximum number of times that a change is proposed. Each retry means that another change was committed."""
 
-Key: TypeAlias = Annotated[str, Field("Setting, such as totem.silence", 1, PATH_SIZE_MAX)]
+Key = Annotated[str, Field("Setting, such as totem.silence", 1, PATH_SIZE_MAX)]
 
 
 @record

@@ -1,6 +1,6 @@
 """The operations on the whole text of the configuration, on its history, and on the cluster key."""
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from totemd.admin import replica_setup
 from totemd.admin.configuration import proposals
@@ -19,9 +19,9 @@ from totemd.managed.text import difference, digest
 from totemd.record import record, replace
 from totemd.redaction import without_secrets
 
-Text: TypeAlias = Annotated[str, Field("The whole corosync.conf", 1, TEXT_MAX_BYTES)]
-Version: TypeAlias = Annotated[int | None, Field("Version", 0, VERSION_MAX)]
-File: TypeAlias = Annotated[str, Field("The file from which the text was read", local=True)]
+Text = Annotated[str, Field("The whole corosync.conf", 1, TEXT_MAX_BYTES)]
+Version = Annotated[int | None, Field("Version", 0, VERSION_MAX)]
+File = Annotated[str, Field("The file from which the text was read", local=True)]
 
 RISK: Final = (
     "The change takes effect on all nodes at once. If quorum is then lost, the change is rolled back, unless it "

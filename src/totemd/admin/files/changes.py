@@ -1,7 +1,7 @@
 """The operations that change shared files. Each is one transaction, which the store checks and records."""
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal
 
 from totemd.admin.errors import CommandError
 from totemd.admin.files.paths import ancestors, below, find, kind_of
@@ -11,8 +11,8 @@ from totemd.client.errors import Refused
 from totemd.files.core.entry import PATH_BYTES_MAX
 from totemd.record import record
 
-FilePath: TypeAlias = Annotated[str, Field("Path", 1, PATH_BYTES_MAX, r"^[^\x00]+$")]
-Version: TypeAlias = Annotated[int, Field("Version", 1, 2**63 - 1)]
+FilePath = Annotated[str, Field("Path", 1, PATH_BYTES_MAX, r"^[^\x00]+$")]
+Version = Annotated[int, Field("Version", 1, 2**63 - 1)]
 
 LOCAL: Final = (
     Declaration(

@@ -1,7 +1,7 @@
 """The operations on the replicas and the limits of the shared files."""
 
 import time
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, NodeName, operation
@@ -15,7 +15,7 @@ from totemd.record import record
 COMPARING_S: Final = 10.0
 """How long to wait for the replicas to finish comparing their states, before going on without the lost ones."""
 
-_Limit: TypeAlias = Annotated[int | None, Field("Limit", 1, 2**63 - 1)]
+_Limit = Annotated[int | None, Field("Limit", 1, 2**63 - 1)]
 
 LOCAL: Final = (
     Declaration(

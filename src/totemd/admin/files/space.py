@@ -1,6 +1,6 @@
 """The operations that show who uses the space of the shared files, and that limit a directory."""
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.files.changes import FilePath
@@ -19,8 +19,8 @@ from totemd.files.trust import root_only
 from totemd.files.usage import DirectoryUsage, FileUsage, usage
 from totemd.record import record
 
-_Depth: TypeAlias = Annotated[int, Field("Levels of directories", 0, DEPTH_MAX)]
-_Limit: TypeAlias = Annotated[int | None, Field("Limit", 0, 2**63 - 1)]
+_Depth = Annotated[int, Field("Levels of directories", 0, DEPTH_MAX)]
+_Limit = Annotated[int | None, Field("Limit", 0, 2**63 - 1)]
 
 _ATTEMPTS: Final = 20
 _ONLY_ROOT: Final = "only root may list or set quotas; `totemctl files du` shows those of your directories"

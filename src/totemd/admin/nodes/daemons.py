@@ -1,7 +1,7 @@
 """The operations on running daemons. They work in managed and in manually configured clusters."""
 
 import time
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.nodes.quorum_guard import quorum_refusal, spare_quorum
@@ -24,7 +24,7 @@ MOVE_TIMEOUT_S: Final = 80.0
 ANSWER_S: Final = 30.0
 """How long another member may take to answer."""
 
-_Force: TypeAlias = Annotated[bool, Field("Force it, even if the cluster loses quorum")]
+_Force = Annotated[bool, Field("Force it, even if the cluster loses quorum")]
 
 _CLIENT: Final = "It acts as a client program of this node's daemon."
 _SERVER: Final = "It runs a service or its handlers on this host."

@@ -4,7 +4,7 @@ import inspect
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import Annotated, Any, BinaryIO, Final, TypeAlias, get_type_hints
+from typing import Annotated, Any, BinaryIO, Final, get_type_hints
 
 from msgspec import Meta, Struct
 
@@ -21,17 +21,17 @@ PREFIX: Final = "/api/v1"
 
 HEADER_PARAMETERS: Final = {"last_event_id": "Last-Event-ID"}
 
-Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-NodeNumber: TypeAlias = Annotated[int, Meta(ge=1, le=2**32 - 1)]
-Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255, pattern=r"^[^\x00]+$")]
-AllowStale: TypeAlias = Annotated[
+Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+NodeNumber = Annotated[int, Meta(ge=1, le=2**32 - 1)]
+Name = Annotated[str, Meta(min_length=1, max_length=255, pattern=r"^[^\x00]+$")]
+AllowStale = Annotated[
     bool,
     Meta(
         description="Accept this node's data even if it may be outdated. The header Totemd-Stale then says so. "
         "A node without quorum still refuses API tokens, because it may have missed a revocation."
     ),
 ]
-RequiredConditions: TypeAlias = Annotated[Conditions, "If-Match"]
+RequiredConditions = Annotated[Conditions, "If-Match"]
 """The type of a handler's parameter `conditions` if the request must have If-Match."""
 
 
