@@ -163,7 +163,7 @@ def measure_many(count: int, idle_s: float, release: str, journals: Path | None,
             print(f"| baseline MiB | added MiB |\n|{'---|' * 7}")
             for node, cost in scale.idle_costs(judge.cluster, idle_s).items():
                 base = baseline[node]
-                added = scale.Cost(*map(sub, cost, base))
+                added = scale.Cost(*map(sub, cost, base, strict=False))
                 print(
                     f"| {sum(judge.owner(service) == node for service in services)} | {base.cpu:.2f} | {added.cpu:.2f} "
                     f"| {added.init_cpu:.2f} | {added.runner_cpu:.2f} | {base.mib:.1f} | {added.mib:.1f} |",

@@ -13,9 +13,9 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from http.client import HTTPConnection
-from typing import Any, TypeAlias
+from typing import Any
 
-Write: TypeAlias = Callable[[bytes], object]
+type Write = Callable[[bytes], object]
 
 FILES = 16
 """Number of files that each writer cycles through."""

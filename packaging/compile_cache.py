@@ -51,7 +51,7 @@ class Cache:
         try:
             with zipfile.ZipFile(entry) as archive:
                 files = [(member, archive.read(member)) for member in archive.infolist()]
-        except (OSError, EOFError, zipfile.BadZipFile, zlib.error):
+        except OSError, EOFError, zipfile.BadZipFile, zlib.error:
             return False
         for member, content in files:
             file = into / member.filename

@@ -194,7 +194,7 @@ def _workers() -> int:
     return max(1, min(len(os.sched_getaffinity(0)), available_kb // COMPILER_KB))
 
 
-def _write_c(scratch: Path, modules: list[Path]) -> "list[Extension]":
+def _write_c(scratch: Path, modules: list[Path]) -> list[Extension]:
     """Generate C code with mypyc in `scratch`, and return the extensions to build.
 
     Each module gets its own C file, because a single large file could not be compiled in parallel.
@@ -233,7 +233,7 @@ def hot_modules(package: Path) -> list[Path]:
     return sorted(path for found in matches.values() for path in found)
 
 
-def _written_in_c(package: Path) -> "list[Extension]":
+def _written_in_c(package: Path) -> list[Extension]:
     """Return the extensions that are written directly in C.
 
     `package` must be the temporary copy of the source tree, because object files are written next to their sources.
@@ -261,7 +261,7 @@ def _object(source: Path) -> Path:
     return source.with_suffix(".o")
 
 
-def _compile_c(extensions: "list[Extension]", scratch: Path, tools: str, cache: Cache) -> None:
+def _compile_c(extensions: list[Extension], scratch: Path, tools: str, cache: Cache) -> None:
     """Put an object file beside each source, from the cache if possible. `tools` is the digest of the tools."""
     headers = digest_files(scratch, scratch.rglob("*.h"))
     keys: dict[Path, str] = {}
@@ -283,7 +283,7 @@ def _compile_c(extensions: "list[Extension]", scratch: Path, tools: str, cache: 
         list(workers.map(compile_one, [source for source, _ in jobs], _compiler_commands(jobs, scratch)))
 
 
-def _compiler_commands(jobs: "list[tuple[Path, Extension]]", scratch: Path) -> list[list[str | Path]]:
+def _compiler_commands(jobs: list[tuple[Path, Extension]], scratch: Path) -> list[list[str | Path]]:
     """Return the command that compiles each source, after precompiling the headers that many sources start with.
 
     Parsing those headers again for each of several hundred files would take a quarter of the compiler's time.
@@ -309,7 +309,7 @@ def _leading_includes(source: Path) -> str:
         return "".join(takewhile(lambda line: line.startswith("#include"), lines))
 
 
-def _compiler_for(extension: "Extension") -> tuple[str, ...]:
+def _compiler_for(extension: Extension) -> tuple[str, ...]:
     wanted = [*shlex.split(sysconfig.get_config_var("CFLAGS")), *shlex.split(sysconfig.get_config_var("CCSHARED"))]
     wanted += [*extension.extra_compile_args, *(f"-I{directory}" for directory in extension.include_dirs)]
     # Direct calls skip the linker's tables. After a sleep, every memory page that a message touches costs time.
@@ -319,7 +319,7 @@ def _compiler_for(extension: "Extension") -> tuple[str, ...]:
     return (*c_compiler(), *wanted)
 
 
-def _link(extension: "Extension", into: Path) -> Path:
+def _link(extension: Extension, into: Path) -> Path:
     """Link an extension's object files into a shared library at its module path under `into`. Return that path."""
     library = into / f"{extension.name.replace('.', '/')}{sysconfig.get_config_var('EXT_SUFFIX')}"
     library.parent.mkdir(parents=True, exist_ok=True)

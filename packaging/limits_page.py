@@ -5,7 +5,7 @@ Then give it a case in tests/limits/test_limits.py.
 """
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from markdown_tables import table
 from totemd import limits
@@ -33,7 +33,7 @@ from totemd.ha.service_file import reading as service_file
 from totemd.managed.change import TEXT_MAX_BYTES
 from totemd.web.paths import PORT as PAGE_PORT
 
-Rows: TypeAlias = Sequence[tuple[str, str, str]]
+type Rows = Sequence[tuple[str, str, str]]
 
 
 def count(value: int) -> str:

@@ -29,9 +29,9 @@ class Command:
     words: tuple[str, ...]
     parser: argparse.ArgumentParser
     brief: str
-    children: list["Command"]
+    children: list[Command]
 
-    def walk(self) -> Iterator["Command"]:
+    def walk(self) -> Iterator[Command]:
         """Yield this command and all its subcommands, depth first."""
         yield self
         for child in self.children:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from totemd_bench.changes import SETTLE_S, bound_s
 from totemd_bench.figures import Figures
@@ -38,7 +38,7 @@ STEP_S: Final = 0.1
 FLOW_S: Final = 20.0
 """Timeout for messages to reach all nodes once they agree on the membership."""
 
-Delivery: TypeAlias = tuple[int, int]
+type Delivery = tuple[int, int]
 """A message's delivery time (CLOCK_MONOTONIC, ns) and sender."""
 
 

@@ -5,11 +5,9 @@ import statistics
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
-Number = TypeVar("Number", int, float)
-
-Figures: TypeAlias = dict[str, float]
+type Figures = dict[str, float]
 """The metrics of one round, keyed by the names in KINDS. Metrics that cannot be computed are omitted."""
 
 
@@ -92,7 +90,7 @@ P99_SAMPLES: Final = 2000
 """Minimum messages for a p99 of mixed traffic."""
 
 
-def percentile(ascending: Sequence[Number], share: float) -> Number | None:
+def percentile[Number: (int, float)](ascending: Sequence[Number], share: float) -> Number | None:
     """Return the nearest-rank percentile, or None if there are too few samples."""
     rank = math.ceil(share * len(ascending))
     if rank < 1 or len(ascending) - rank < SAMPLES_BEYOND:
@@ -100,7 +98,7 @@ def percentile(ascending: Sequence[Number], share: float) -> Number | None:
     return ascending[rank - 1]
 
 
-def latency_figures(records: Sequence["array[int]"], nodes_of_senders: Sequence[int]) -> Figures:
+def latency_figures(records: Sequence[array[int]], nodes_of_senders: Sequence[int]) -> Figures:
     """Compute one round's latencies from all nodes' records (load.h's format, in delivery order).
 
     `nodes_of_senders` maps each sender to the index of its node's records. Raises ValueError if the nodes recorded
@@ -122,7 +120,7 @@ def latency_figures(records: Sequence["array[int]"], nodes_of_senders: Sequence[
     return found
 
 
-def worst_node_figures(records: Sequence["array[int]"]) -> Figures:
+def worst_node_figures(records: Sequence[array[int]]) -> Figures:
     """Compute each node's p50 and p99 and return the highest. Raises ValueError like `latency_figures`."""
     samples = len(records[0]) // 3
     found = latency_figures(records, range(len(records))) | {"samples": float(samples)}

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd_bench.figures import Figures, percentile
 from totemd_bench.plan import Cell
@@ -23,7 +23,7 @@ BEGIN_S: Final = 30.0
 PATIENCE_S: Final = 30.0
 """Time allowed in addition to the write phase."""
 
-Client: TypeAlias = tuple[Place, tuple[str, str]]
+type Client = tuple[Place, tuple[str, str]]
 """Where a client runs, and its arguments KIND and PLACE."""
 
 

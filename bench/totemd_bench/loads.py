@@ -135,7 +135,7 @@ class LoadRun:
         return found | cost_figures(reports) if cell.mixed else found
 
 
-def read_records(file: Path) -> "array[int]":
+def read_records(file: Path) -> array[int]:
     """Read a client's latency records."""
     numbers = array("q")
     numbers.frombytes(file.read_bytes())

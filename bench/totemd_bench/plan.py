@@ -155,7 +155,7 @@ class Cell:
         """The name without the network, the ports or the tuning."""
         return self.name.partition("/")[0]
 
-    def on(self, network: Network) -> "Cell":
+    def on(self, network: Network) -> Cell:
         """Return the same work on a network with delay or loss."""
         if network == IDEAL:
             return self
@@ -164,7 +164,7 @@ class Cell:
         beside = self.beside and self.beside + name.removeprefix(self.name)
         return replace(self, name=name, title=f"{self.title}, {network}", network=network, beside=beside)
 
-    def behind(self, capacity: Capacity) -> "Cell":
+    def behind(self, capacity: Capacity) -> Cell:
         """Return the same burst through other ports."""
         fitting = min(PORT_BURST_MAX, max(1, round(PORT_S * capacity.bytes_per_s / self.size_bytes)))
         name = f"{self.name}/{capacity.mbit_per_s:g}mbit/{capacity.queue_kib}k"
@@ -451,7 +451,7 @@ class Options:
     lineups: Sequence[Lineup] = ()
     """If given, these rings run, instead of every cell at every size."""
 
-    def sending_s(self, step: "Step") -> float:
+    def sending_s(self, step: Step) -> float:
         """Return how long the step's clients send."""
         return step.cell.seconds(self.seconds, self.samples)
 
@@ -464,7 +464,7 @@ class Options:
             coefficient_ms = 0
         return Timers(self.token_ms, coefficient_ms, self.silence_ms)
 
-    def of_ring(self, task: "Task") -> "Options":
+    def of_ring(self, task: Task) -> Options:
         """Return the options with the timers of the task's ring."""
         timers = self.timers(task.steps[0].cell.tuning, managed=task.engine.setup == MANAGED)
         return replace(

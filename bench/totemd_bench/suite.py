@@ -10,7 +10,7 @@ import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from simulator.schedules.disturbances import LOSS_PERCENT
 from totemd_bench import changes, disturbances, failures, files, scarcity
@@ -60,7 +60,7 @@ class Key:
     client: str
 
 
-Outcome: TypeAlias = Figures | str
+type Outcome = Figures | str
 """One round's metrics, or the reason why it failed."""
 
 

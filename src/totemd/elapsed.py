@@ -6,14 +6,12 @@ a reading of a monotonic clock, in seconds.
 
 from collections.abc import Hashable, Iterable, Sequence
 from math import floor, inf
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from zlib import crc32
 
 import msgpack
 
 from totemd.record import record
-
-K = TypeVar("K", bound=Hashable)
 
 DRIFT: Final = 1.01
 """How much faster than true time a monotonic clock may run."""
@@ -29,7 +27,7 @@ READING_ERROR_S: Final = 0.01
 """The two clocks are not read at the same instant."""
 
 
-class Ages(Generic[K]):
+class Ages[K: Hashable]:
     """How long each of some things has been seen to exist. That is never more than its true age."""
 
     def __init__(self) -> None:

@@ -35,7 +35,7 @@ def test_a_percentile_is_reported_only_with_enough_samples(count: int, share: fl
     assert (percentile(range(count), share) is not None) == told
 
 
-def records(*messages: tuple[int, int, int]) -> "array[int]":
+def records(*messages: tuple[int, int, int]) -> array[int]:
     return array("q", [number for message in messages for number in message])
 
 

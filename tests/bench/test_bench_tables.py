@@ -209,7 +209,7 @@ def test_a_table_replaces_only_its_own_part_of_a_document(tmp_path: Path) -> Non
 def test_all_subjects_and_clients_get_the_same_poisson_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
     schedules = set()
 
-    def read(file: Path) -> "array[int]":
+    def read(file: Path) -> array[int]:
         records = array("q", file.read_bytes())
         due = sorted(at for sender, at in zip(records[0::3], records[1::3], strict=True) if sender == 0)
         schedules.add(tuple(later - at for at, later in pairwise(due)))

@@ -1,13 +1,11 @@
 """Messages that a corosync node splits across two rings are distinguished from lost messages."""
 
-from typing import TypeAlias
-
 from simulator.history import Accepted, Configured, Delivered, Event, GroupChanged, LifeId
 from totemd.ids import NodeId, RingId
 from totemd.totem.api import MembershipKind
 from totemd_chaos.real_nodes import torn_messages, without
 
-Nodes: TypeAlias = tuple[NodeId, ...]
+type Nodes = tuple[NodeId, ...]
 
 REAL: NodeId = 2
 OLD, NEW = RingId(1, 4), RingId(1, 8)

@@ -498,7 +498,7 @@ def test_socket_and_json_are_understood_before_and_after_the_command(
         assert json.loads(capsys.readouterr().out)
 
 
-def run_process(daemon: FakeDaemon, *words: str, encoding: str = "utf-8") -> "subprocess.Popen[str]":
+def run_process(daemon: FakeDaemon, *words: str, encoding: str = "utf-8") -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "totemd.cli.ctl", *words]
     environment = {**os.environ, "TOTEMD_SOCKET": str(daemon.path), "PYTHONIOENCODING": encoding}
     pipe = subprocess.PIPE
@@ -653,7 +653,7 @@ def test_daemon_permission_error_is_one_line(common_path: Path, words: tuple[str
     assert "ermission denied; run it as root" in done.stderr
 
 
-def without_rights(directory: Path, module: str, *words: str) -> "subprocess.CompletedProcess[str]":
+def without_rights(directory: Path, module: str, *words: str) -> subprocess.CompletedProcess[str]:
     """Run the module as a user with no access to the directory {private}."""
     if os.geteuid() != 0:
         pytest.skip("who is not root cannot be somebody else")

@@ -44,7 +44,7 @@ def processes_with(word: str) -> list[int]:
     return found
 
 
-def start_demo(directory: Path, *words: str) -> "subprocess.Popen[str]":
+def start_demo(directory: Path, *words: str) -> subprocess.Popen[str]:
     environment = {**os.environ, "TMPDIR": str(directory)}
     return subprocess.Popen(
         [*DEMO, *words],
@@ -56,7 +56,7 @@ def start_demo(directory: Path, *words: str) -> "subprocess.Popen[str]":
     )
 
 
-def read_until(process: "subprocess.Popen[str]", word: str) -> str:
+def read_until(process: subprocess.Popen[str], word: str) -> str:
     assert process.stdout is not None
     for line in process.stdout:
         if word in line:
@@ -131,7 +131,7 @@ def test_killed_demo_cleans_up(directory: Path) -> None:
 
 
 @contextmanager
-def example(name: str, socket: Path) -> Iterator["subprocess.Popen[str]"]:
+def example(name: str, socket: Path) -> Iterator[subprocess.Popen[str]]:
     """Run an example until the block ends, and end it with Ctrl-C."""
     command = [sys.executable, str(EXAMPLES / name), str(socket)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
@@ -144,7 +144,7 @@ def example(name: str, socket: Path) -> Iterator["subprocess.Popen[str]"]:
             process.kill()
 
 
-def type_numbers(process: "subprocess.Popen[str]", *lines: str) -> None:
+def type_numbers(process: subprocess.Popen[str], *lines: str) -> None:
     assert process.stdin is not None
     process.stdin.writelines(f"{line}\n" for line in lines)
     process.stdin.flush()

@@ -275,7 +275,7 @@ class Totemd:
         interface = f"mcastport: {self.port}"
         self.conf.write_text(small_text(address or self.address, totem=totem, interface=interface, transport="udp"))
 
-    def start(self) -> "Totemd":
+    def start(self) -> Totemd:
         directories = ["--state-dir", str(self.state), "--run-dir", str(self.run_dir)]
         argv = [sys.executable, "-m", "totemd.cli.daemon", "-f", "-c", str(self.conf), *directories]
         env = {"NOTIFY_SOCKET": "", **self.env}

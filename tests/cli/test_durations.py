@@ -43,7 +43,7 @@ def options(parser):
 def converted(action, text):
     try:
         return (action.type or str)(text)
-    except (argparse.ArgumentTypeError, ValueError):
+    except argparse.ArgumentTypeError, ValueError:
         return None
 
 

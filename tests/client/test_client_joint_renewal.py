@@ -92,7 +92,7 @@ class World:
     def _advance(self, steps, result):
         try:
             step = steps.throw(result) if isinstance(result, Exception) else steps.send(result)
-        except (StopIteration, Rejected):
+        except StopIteration, Rejected:
             return
         if isinstance(step, Send):
             self.sent[step.request.do] += 1

@@ -1,7 +1,6 @@
 """The syntax of corosync.conf."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 from hypothesis import given
@@ -10,8 +9,6 @@ from hypothesis import strategies as st
 from totemd.config.document import Document
 from totemd.config.parser import FILE_SIZE_MAX, Section, parse, value_of
 from totemd.errors import ConfigError
-
-T = TypeVar("T")
 
 LINES = st.lists(
     st.one_of(
@@ -132,7 +129,7 @@ def test_any_text_is_a_document_or_a_config_error(text: str) -> None:
         assert all(warning.file == "f" for warning in outcome.warnings)
 
 
-def _attempt(action: Callable[[], T]) -> T | ConfigError:
+def _attempt[T](action: Callable[[], T]) -> T | ConfigError:
     try:
         return action()
     except ConfigError as error:

@@ -1,7 +1,5 @@
 """Fuzz targets for both sides of configuration catch-up, with input from a malicious member or a forger."""
 
-from __future__ import annotations
-
 import contextlib
 from random import Random
 from typing import Final

@@ -3,8 +3,6 @@
 Seeds are regenerated from their sources; tests/fuzz/corpus holds only inputs found by fuzzing.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import struct

@@ -4,12 +4,10 @@ A target must return for any input. Documented exceptions (BadPacket, ConfigErro
 TotemdClientError) are expected inside it. Any other exception or failed assertion is a finding.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from catchup_targets import catching_up, handed_parcel
 from chunking import chunks
@@ -54,8 +52,7 @@ from totemd.wire import cfg, changes, cmap, cpg, groups, heartbeat, packets, ser
 from totemd.wire.sequencing import Progress, Refusal, Submission
 from totemd_protocol.describe import describe, jsonable
 
-Target: TypeAlias = Callable[[bytes], None]
-T = TypeVar("T")
+type Target = Callable[[bytes], None]
 
 
 # Decoders: any accepted input must survive an encoding round trip.
@@ -191,7 +188,7 @@ def _accepts(data: bytes, decode: Callable[[bytes], object]) -> None:
         decode(data)
 
 
-def _same_again(data: bytes, decode: Callable[[bytes], T], encode: Callable[[T], bytes]) -> T | None:
+def _same_again[T](data: bytes, decode: Callable[[bytes], T], encode: Callable[[T], bytes]) -> T | None:
     try:
         message = decode(data)
     except BadPacket:

@@ -1,7 +1,5 @@
 """Fuzz targets for joining: messages from outsiders, joiners and members, and text pasted by users."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final

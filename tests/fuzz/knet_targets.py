@@ -1,7 +1,5 @@
 """Fuzz targets for knet input: from any sender if unencrypted, from a faulty member if encrypted."""
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 from functools import partial

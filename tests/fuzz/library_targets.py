@@ -1,7 +1,5 @@
 """Fuzz targets for corosync's library clients: handshake, ring buffers, and requests to every service."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from collections.abc import Sequence

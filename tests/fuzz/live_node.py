@@ -5,8 +5,6 @@ prefix to a fresh node, which puts it in any phase from startup to a busy ring, 
 The rest of the recording is valid input in that phase, so the fuzzer can also resume and mutate it.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_right
 from collections.abc import Callable

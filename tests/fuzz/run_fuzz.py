@@ -8,8 +8,6 @@ new code are minimised and added to the corpus. The exit status is 0, 1 for find
 (`pip install -e .[fuzz]`).
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """Fuzz targets for encrypted input from an unknown sender, a holder of an old key, or a faulty member."""
 
-from __future__ import annotations
-
 import contextlib
 from random import Random
 from typing import Final

@@ -140,7 +140,7 @@ def test_each_rule_writes_what_the_specification_says(stored):
         may_fence = "Unknown" in peer_roles(look) and (is_primary or says_alone)
         assert written(core.fence, stored, look) == (claim if may_fence else None), look
 
-        marked = stored and any(map(is_marked, look.volumes, stored.generations))
+        marked = stored and any(map(is_marked, look.volumes, stored.generations, strict=False))
         may_renew = is_primary or (is_recorded_host and (in_sync or says_alone or marked))
         assert core.renew(stored, look) == (claim if may_renew else None), look
         assert core.refresh(stored, look) == (claim if may_renew and claim != stored else None), look

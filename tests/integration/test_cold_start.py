@@ -50,7 +50,7 @@ class Guest:
         """Return the wall-clock start time, or None if the guest has not started."""
         try:
             return float(self._began.read_text())
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None
 
     def close(self) -> None:

@@ -1,7 +1,5 @@
 """Key discovery by a node that does not know its peers' key."""
 
-from __future__ import annotations
-
 import pytest
 
 from totemd.knet import Knet

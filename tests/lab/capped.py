@@ -50,7 +50,7 @@ def cap_process(pid: int) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None, None, None]:
+def pytest_runtest_call() -> Generator[None]:
     """Cap a test. The memory of pytest and of the fixtures counts too."""
     gc.collect()
     before = resource.getrlimit(resource.RLIMIT_DATA)

@@ -91,7 +91,7 @@ def observed(coroutine, on_await):
 def is_held(held):
     try:
         held.check()
-    except (LockLost, LeadershipLost):
+    except LockLost, LeadershipLost:
         return False
     return True
 

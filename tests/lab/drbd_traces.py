@@ -6,8 +6,6 @@ packets arrive or a connection breaks. The handlers' exit statuses come from the
 Logs show no writes, so these are not checked.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -6,12 +6,12 @@ import threading
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, TypeAlias
+from typing import Any, Self
 
 import msgpack
 
-Frame: TypeAlias = dict[str, Any]
-Handler: TypeAlias = "Callable[[FakeConnection, int, Frame], object]"
+type Frame = dict[str, Any]
+type Handler = Callable[[FakeConnection, int, Frame], object]
 
 SILENCE = object()
 """A handler returns this to send no reply."""
@@ -54,7 +54,7 @@ class FakeRefusal(Exception):
 class FakeConnection:
     """One client, as the daemon sees it."""
 
-    def __init__(self, daemon: "FakeDaemon", connection: socket.socket) -> None:
+    def __init__(self, daemon: FakeDaemon, connection: socket.socket) -> None:
         self._daemon = daemon
         self._socket = connection
         self._lock = threading.Lock()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import Final, TypeAlias
+from typing import Final
 
 SECTOR_BYTES: Final = 512
 
@@ -21,7 +21,7 @@ _OUTPUT: Final = "1<" + "".join(f"\\x{byte:02x}" for byte in b"/dev/null")
 _STRING: Final = re.compile(r'"([\\x0-9a-f]*)"')
 _DESCRIPTOR: Final = re.compile(r"\d<([\\x0-9a-f]+)>")
 
-Image: TypeAlias = dict[Path, bytes | None]
+type Image = dict[Path, bytes | None]
 """Contents by relative path, parents first. A directory has None."""
 
 
@@ -33,7 +33,7 @@ class Change:
     ended: float
     offset: int = 0
     data: bytes | None = None
-    names: dict[str, "Inode | None"] = field(default_factory=dict)
+    names: dict[str, Inode | None] = field(default_factory=dict)
     flushed: float = inf
 
 

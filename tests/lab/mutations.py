@@ -4,8 +4,6 @@ A mutation rewrites a piece of one function's source; where that piece is no lon
 the code. Each mutation has a schedule file that exposes it; `tests/sim/find_schedules.py` finds new ones.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

@@ -15,7 +15,7 @@ class RawJoiner:
     def __init__(self, contact: tuple[str, int]) -> None:
         self.stream = secured(contact)
 
-    def __enter__(self) -> "RawJoiner":
+    def __enter__(self) -> RawJoiner:
         return self
 
     def __exit__(self, *error: object) -> None:

@@ -20,7 +20,7 @@ HANDED = Handover(b"the record " * 50, b"the keys")
 class Party:
     """One node of the simulated network."""
 
-    def __init__(self, net: "Net", nodeid: int, version: int, identity: Identity | None) -> None:
+    def __init__(self, net: Net, nodeid: int, version: int, identity: Identity | None) -> None:
         self.net = net
         self.nodeid = nodeid
         self.version = version

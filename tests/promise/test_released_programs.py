@@ -141,7 +141,7 @@ class Said:
     objects: list[Ended]
 
     @classmethod
-    def ask(cls, ring: Ring, by: Installed) -> "Said":
+    def ask(cls, ring: Ring, by: Installed) -> Said:
         return cls(ring.tour(by), ring.answers(by, TEXTS), ring.answers(by, LINES, "--json"))
 
 

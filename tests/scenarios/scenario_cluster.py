@@ -3,8 +3,6 @@
 Every packet takes the same time, arrives in order, and is lost only by an explicit rule.
 """
 
-from __future__ import annotations
-
 import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator

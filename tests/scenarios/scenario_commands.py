@@ -1,12 +1,9 @@
 """The commands of a transcript, and what they print. A scenario is a list of (command, expected lines)."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeAlias
 
 from scenario_cluster import Loss, Member, ScenarioWorld
 from simulator.render import effect_line, state_line, timers_line
@@ -32,7 +29,7 @@ from totemd.wire.packets import (
     encode_orf_token,
 )
 
-Options: TypeAlias = dict[str, str]
+type Options = dict[str, str]
 
 AWAIT_S = 30.0
 _EMPTY = CommitEntry(NO_RING, 0, 0, 0)

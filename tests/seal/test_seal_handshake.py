@@ -1,7 +1,5 @@
 """Sessions, challenges and key rotation under packet loss, delay, duplication and replay."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

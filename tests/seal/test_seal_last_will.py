@@ -1,7 +1,5 @@
 """A last will is encrypted in advance, and applies only to the incarnation that made it."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A nonce is never reused with the same key, across restarts and key changes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -4,8 +4,6 @@ Nodes crash between any two steps, disks stall, and rings break during attempts 
 proposing. See the chapter "Replicated configuration".
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TypeAlias
 
 import pytest
 from hypothesis import given, settings
@@ -19,7 +18,7 @@ SIZE = 4
 GROUPS = (b"a", b"b")
 EVERYBODY = set(range(1, SIZE + 1))
 
-Step: TypeAlias = tuple[str, int, int]
+type Step = tuple[str, int, int]
 
 nodeids = st.integers(1, SIZE)
 clients = st.integers(0, 40)

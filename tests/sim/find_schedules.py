@@ -5,8 +5,6 @@
 Without arguments all faults are checked. The table in protocol/09-proof.md is updated too.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The simulated administrator: each action has its effect, and the cluster keeps its guarantees through all of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from simulator.administrator.outsiders import Outsider

@@ -1,7 +1,5 @@
 """The checkers detect violations without false positives, on small explicit histories and corrupted random ones."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`make simulate` as a user sees it; with many seeds it is the smoke test of every change."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Simulated rings on knet: networks that fail one by one, and the link invariants."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Simulated managed clusters: configuration changes under faults (chapter "Replicated configuration")."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial

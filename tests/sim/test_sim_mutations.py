@@ -3,8 +3,6 @@
 A change in the protocol's timing can make a schedule miss its fault. find_schedules.py then finds a new one.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulated encrypted rings keep all guarantees under attack, and the simulator detects broken encryption."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Two nodes and a witness in the simulator: generated faults, and the cases that an administrator meets."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulated world: its network, its hosts' clocks and disks, schedules and their shrinking, and its own checks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

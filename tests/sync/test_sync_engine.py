@@ -418,7 +418,7 @@ class State(NamedTuple):
 class BusService:
     """Multicasts one state per round; checks that all members' states are there when it is activated."""
 
-    def __init__(self, node: "BusNode", service_id: int) -> None:
+    def __init__(self, node: BusNode, service_id: int) -> None:
         self._node = node
         self._id = service_id
         self.collected: set[NodeId] = set()
@@ -461,7 +461,7 @@ class BusService:
 class BusNode:
     """An engine with its services, its send queue and its delivery position in the ring."""
 
-    def __init__(self, world: "Bus", nodeid: NodeId, services: tuple[int, ...]) -> None:
+    def __init__(self, world: Bus, nodeid: NodeId, services: tuple[int, ...]) -> None:
         self.world = world
         self.nodeid = nodeid
         self.services = {ident: BusService(self, ident) for ident in services}

@@ -1,7 +1,5 @@
 """A cluster of production rings over a virtual clock; packets cross it as bytes and may get lost."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Whole rings: formation, order, loss, crash, partition and merge, SAFE (protocol/, chapters 2 to 4)."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

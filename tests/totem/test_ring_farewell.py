@@ -1,7 +1,5 @@
 """Clean shutdown of one or several nodes costs no timeout (protocol/, chapter "Membership")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

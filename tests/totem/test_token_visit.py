@@ -1,7 +1,5 @@
 """A token visit keeps the order under any load, frees confirmed messages, and tolerates any field values."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

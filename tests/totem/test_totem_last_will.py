@@ -1,7 +1,5 @@
 """Last wills: a crash notice saves all timeouts and harms no running node (protocol/, chapter "Membership")."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

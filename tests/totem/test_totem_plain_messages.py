@@ -1,7 +1,5 @@
 """The fast path for message batches yields the same state and deliveries as the general path."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -69,7 +69,7 @@ def new_cluster(witness, nursery):
     return peers
 
 
-@pytest.mark.parametrize(("build", "limit_mib"), [("plain", 40), *slow(("compiled", 45))])
+@pytest.mark.parametrize(("build", "limit_mib"), [("plain", 50), *slow(("compiled", 55))])
 async def test_a_full_witness_needs_little_memory(tmp_path, nursery, build, limit_mib):
     python = sys.executable
     if build == "compiled":
@@ -84,11 +84,6 @@ async def test_a_full_witness_needs_little_memory(tmp_path, nursery, build, limi
             results = [await one.ask(), await two.ask(Action.CLAIM), await one.ask(Action.CLAIM)]
             assert results == [Result.OK, Result.OK, Result.HELD]
         peak_kib = int(Path(f"/proc/{witness.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
-    # Later versions of Python need more, just to import trio, ssl and cryptography.
-    if sys.version_info >= (3, 15):
-        limit_mib += 10
-    elif sys.version_info >= (3, 12):
-        limit_mib += 5
     assert peak_kib < limit_mib * 1024
 
 

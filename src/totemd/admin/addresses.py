@@ -61,6 +61,6 @@ def _own_address(given: str | None) -> str:
 def _resolved_hostname() -> list[str]:
     try:
         found = socket.getaddrinfo(socket.gethostname(), None, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return list(dict.fromkeys(str(entry[4][0]).partition("%")[0] for entry in found))

@@ -7,14 +7,11 @@ command then ends with a traceback, or hangs at exit. `_thread` is written in C,
 from _thread import start_new_thread
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Generic, TypeVar
 
 from totemd.host.wakeup import Wakeup
 
-T = TypeVar("T")
 
-
-class BackgroundCall(Generic[T]):
+class BackgroundCall[T]:
     """A call that starts at once, in the caller's context. The process does not wait for it at exit."""
 
     _value: T

@@ -37,7 +37,7 @@ def describes_no_cluster(file: Path) -> bool:
     try:
         text = decode(read_file(file, FILE_SIZE_MAX) or b"")
         document = Document(text, str(file))
-    except (ConfigError, MachineError):
+    except ConfigError, MachineError:
         return False
     return bool(text.strip()) and is_example_configuration(document)
 

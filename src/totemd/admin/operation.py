@@ -3,14 +3,11 @@
 import inspect
 from collections.abc import Callable
 from functools import cached_property
-from typing import Annotated, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, get_args, get_type_hints
+from typing import Annotated, Any, Concatenate, Final, get_args, get_type_hints
 
 from totemd.admin.session import Session
 from totemd.record import record
 from totemd.services.api_roles import RIGHTS
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 @record
@@ -89,7 +86,7 @@ class Declaration:
         return "" if self.local else RIGHTS[self.right].role
 
 
-class Operation(Generic[P, R]):
+class Operation[**P, R]:
     """A blocking function that takes a `Session` and typed arguments, and returns a record or raises CommandError."""
 
     def __init__(self, declared: Declaration, function: Callable[Concatenate[Session, P], R]) -> None:
@@ -124,6 +121,6 @@ class Operation(Generic[P, R]):
         return tuple(found)
 
 
-def operation(declared: Declaration) -> Callable[[Callable[Concatenate[Session, P], R]], Operation[P, R]]:
+def operation[**P, R](declared: Declaration) -> Callable[[Callable[Concatenate[Session, P], R]], Operation[P, R]]:
     """Decorate a function as an operation. Its module must be listed in `admin.catalogue`."""
     return lambda function: Operation(declared, function)

@@ -2,9 +2,7 @@
 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 INTERVAL_S: Final = 1.0
 
@@ -31,7 +29,7 @@ class Progress:
             self._text = text
             self.note(text)
 
-    def count(self, verb: str, entries: Iterable[T], total: int = 0) -> Iterator[T]:
+    def count[T](self, verb: str, entries: Iterable[T], total: int = 0) -> Iterator[T]:
         """Iterate over `entries`, reporting how many are done. Pass `total` if `entries` has no length."""
         total = len(entries) if isinstance(entries, Collection) else total
         for done, entry in enumerate(entries):

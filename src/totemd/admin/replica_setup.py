@@ -189,7 +189,7 @@ def secrets(session: Session) -> tuple[str, ...] | None:
         return tuple(confidential_paths(session.connect_store(REPLY_TIMEOUT_S)))
     except CannotConnect:
         return None if is_switched_on() else ()
-    except (TotemdClientError, TypeError, ValueError):
+    except TotemdClientError, TypeError, ValueError:
         # A sick store must not keep anyone from shutting out a disk.
         return None
 

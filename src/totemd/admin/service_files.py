@@ -1,7 +1,7 @@
 """The operations that export services as a file, apply such a file, and rename a service."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from totemd.admin import services
 from totemd.admin.errors import CommandError
@@ -28,7 +28,7 @@ from totemd.record import record, replace
 
 APPLY_S: Final = 900.0
 
-_Show: TypeAlias = Callable[[Sequence[ServiceDifference], Mapping[str, Preview]], None]
+type _Show = Callable[[Sequence[ServiceDifference], Mapping[str, Preview]], None]
 _Shown = Annotated[_Show, Field("Receives the differences before any change", local=True)]
 _Force = Annotated[bool, Field("Go ahead although the nodes object, or none can run a service")]
 _DryRun = Annotated[bool, Field("Only check, and return the differences")]

@@ -191,7 +191,7 @@ def release_managed_units() -> list[str]:
     return notices
 
 
-def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":
+def systemctl(*words: str) -> subprocess.CompletedProcess[str]:
     """Run systemctl(1) with the arguments `words`, and return its exit status and output."""
     # Imported here because `totemctl status` loads this module and must start quickly.
     import subprocess

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 from totemd.admin.errors import EXIT_STATUSES, CommandError
 from totemd.client import blocking
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from totemd.client import Files
     from totemd.ha.admin.operations import Admin
 
-T = TypeVar("T")
 
 STALE_WARNING: Final = "this node's data may be outdated: {}"
 
@@ -92,7 +91,7 @@ class Session(ExitStack):
         return client
 
     @cached_property
-    def store(self) -> "Files":
+    def store(self) -> Files:
         """The client of totemd-files. It connects at its first request.
 
         It also reads without quorum, for diagnosis and recovery. An operation that shows files calls `check_current`.
@@ -106,7 +105,7 @@ class Session(ExitStack):
         if reason := self.store._run_plan(_plans.check_current(stale=stale)):
             self.warn(STALE_WARNING.format(reason))
 
-    def connect_store(self, timeout_s: float) -> "Files":
+    def connect_store(self, timeout_s: float) -> Files:
         """Return a further client of totemd-files, which waits `timeout_s` for each reply."""
         from totemd.client import Files
         from totemd.client.files import TOTEMD_FILES
@@ -125,7 +124,7 @@ class Session(ExitStack):
         return self.enter_context(Files(connect, timeout_s))
 
     @cached_property
-    def services(self) -> "Admin":
+    def services(self) -> Admin:
         """The client for highly available services. Its results include the failure logs that the caller may read."""
         from totemd.ha.admin.operations import Admin
 
@@ -147,7 +146,7 @@ class Session(ExitStack):
             self.ask(token_announce(right, text))
             self._has_announced = True
 
-    def _announce_if_unchanged(self, services: "Admin", right: str, text: str) -> None:
+    def _announce_if_unchanged(self, services: Admin, right: str, text: str) -> None:
         if not (self._has_announced or services.has_written):
             self._has_announced = True
             # The operation's own error says more.
@@ -192,7 +191,7 @@ class Session(ExitStack):
                 )
         return found
 
-    def on(self, node: str | None, request: Request[T]) -> Request[T]:
+    def on[T](self, node: str | None, request: Request[T]) -> Request[T]:
         """Address a request to a member. None means this node."""
         if node is None or (found := self.member(node)).local:
             return request
@@ -205,7 +204,7 @@ class Session(ExitStack):
             self.warnings.append(text)
             self._on_warning(text)
 
-    def ask(self, request: Request[T], timeout_s: float | None = None) -> T:
+    def ask[T](self, request: Request[T], timeout_s: float | None = None) -> T:
         """Send a request to the daemon. Raise CommandError if it refuses, with its code or "open"."""
         try:
             return self.daemon.call(request, timeout_s=timeout_s)

@@ -330,5 +330,5 @@ def _probe(address: str, port: int, host: str, context: ssl.SSLContext) -> str:
             return "ready"
     except ssl.SSLCertVerificationError:
         return "other_certificate"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "closed"

@@ -38,7 +38,7 @@ def test(arguments: Namespace) -> int:
     try:
         with connect(arguments) as client:
             alert = sample_alert(client.welcome.cluster_name, client.welcome.nodeid, names_or_addresses(client.nodes()))
-    except (CannotConnect, Refused):
+    except CannotConnect, Refused:
         # Handlers can be tested without a cluster.
         alert = sample_alert("", 0, {})
     outcomes = run_trio(_deliver, arguments, alert, arguments.program)

@@ -30,7 +30,7 @@ async def run(order: bytes, directory: Path) -> bytes:
     try:
         request = json.loads(order)
         alert, only = request["alert"], request["only"]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return json.dumps(
             {"error": 'invalid request to run alert handlers: expected a JSON object with the keys "alert" and "only"'}
         ).encode()
@@ -83,6 +83,6 @@ async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> 
             f"cannot reach the handler service at {socket} ({why}); start it with: systemctl enable --now totemd-alerts"
         )
         raise MachineError(text) from None
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         text = f"the alert handler service at {socket} exited without replying: see journalctl -u 'totemd-alerts-run@*'"
         raise MachineError(text) from None

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
@@ -62,7 +62,7 @@ REST_FACTOR: Final = 4
 REST_MAX_S: Final = 3.0
 """A run of the checks is followed by a rest in proportion to its CPU time: a failover brings hundreds of events."""
 
-HandOver: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[tuple[Outcome, ...]]]
+type HandOver = Callable[[Mapping[str, Any]], Awaitable[tuple[Outcome, ...]]]
 
 
 class AlertMonitor:
@@ -106,7 +106,7 @@ class AlertMonitor:
                 try:
                     async with open_client(socket, name="totemd-alerts") as client:
                         await self._follow(client, socket)
-                except (CannotConnect, ConnectionLost):
+                except CannotConnect, ConnectionLost:
                     pass
                 except BaseExceptionGroup as group:
                     # Reconnect if the tasks failed only because the connection was lost. Propagate anything else.

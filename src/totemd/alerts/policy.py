@@ -17,7 +17,7 @@ This module does no I/O; callers supply the time of day, and report each of its 
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.alerts.problems import (
     ABSENT,
@@ -151,7 +151,7 @@ class EndedProblem:
     """
 
 
-_AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
+type _AlertAndSender = tuple[Alert, NodeId | None]
 """An alert, paired with the id of the node that should send it, or None if any node may."""
 
 _ALONE: Final = 0

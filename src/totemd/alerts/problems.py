@@ -1,7 +1,7 @@
 """Selects the failed health checks to alert on, leaving out failures that are only symptoms of another failure."""
 
 from collections.abc import Collection, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.client.records import Node, Status
 from totemd.diagnosis.absences import absent_nodes
@@ -11,7 +11,7 @@ from totemd.diagnosis.health.registry import concerns
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
-Key: TypeAlias = tuple[str, NodeId]
+type Key = tuple[str, NodeId]
 """Identifies a problem as (kind, id of the affected node). Node id 0 means the whole cluster.
 
 The kind is usually the id of the failed health check, with two exceptions:

@@ -207,7 +207,7 @@ def _check_state_dir(state_dir: Path) -> None:
             raise MachineError(f"cannot use the state directory {state_dir}: {path} is a file; choose a directory")
 
 
-def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
+def _wait_for_local_address(options: argparse.Namespace) -> tuple[Configuration, Change | None]:
     """Load the configuration, and wait until an interface has the ring address that it gives this node.
 
     Return the configuration and the cluster-wide `Change` that produced it. The change is None if the cluster does not
@@ -217,7 +217,7 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
     from totemd.host.address_wait import wait_for_own_address
     from totemd.host.addresses import may_bind
 
-    def find() -> "tuple[str, tuple[Configuration, Change | None]]":
+    def find() -> tuple[str, tuple[Configuration, Change | None]]:
         found = _active_configuration(options)
         first = found[0].transport.local_address
         if not found[0].uses_several_networks:
@@ -228,7 +228,7 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
     def tell(text: str) -> None:
         print(f"totemd: {text}", file=sys.stderr, flush=True)
 
-    def start_search() -> "AddressSearch | None":
+    def start_search() -> AddressSearch | None:
         state_dir = state_dir_of(options.config, options.state_dir)
         committed = last_committed(state_dir)
         if committed is None:
@@ -247,7 +247,7 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
     return configuration, committed
 
 
-def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
+def _active_configuration(options: argparse.Namespace) -> tuple[Configuration, Change | None]:
     """Return the configuration to run with, and the `Change` that produced it, if any.
 
     If totemd replicates corosync.conf, both come from the last committed version in the state directory. Otherwise
@@ -294,7 +294,7 @@ def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, 
     return active, committed
 
 
-def _check_not_removed(committed: "Change", state_dir: Path) -> None:
+def _check_not_removed(committed: Change, state_dir: Path) -> None:
     """Raise Removed if this host's UUID is no longer in the nodelist that the cluster last committed."""
     from totemd.daemon.managed.node_files import load_identity
 
@@ -370,7 +370,7 @@ def _parser() -> Parser:
 
 
 def _serve(
-    configuration: Configuration, committed: "Change | None", options: argparse.Namespace, keeper: "CrashNotifier"
+    configuration: Configuration, committed: Change | None, options: argparse.Namespace, keeper: CrashNotifier
 ) -> int:
     from totemd.cli.running import run
     from totemd.daemon.clock import Clock
@@ -419,7 +419,7 @@ def _serve(
         logger.close()
 
 
-def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
+def _ignore_signals_after_shutdown(daemon: Daemon) -> tuple[int, ...]:
     """Arrange for SIGTERM and SIGHUP to be ignored once the daemon has shut down. Return both signal numbers.
 
     A late signal would otherwise turn a clean exit into a failure.
@@ -438,7 +438,7 @@ def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
     return numbers
 
 
-def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSettings":
+def _log_settings(configuration: Configuration, state_dir: Path) -> LoggingSettings:
     """Return the daemon's logging settings. May raise MachineError.
 
     If corosync.conf is replicated, log files outside this host's list of allowed paths are left out.
@@ -454,11 +454,11 @@ def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSett
 
 def _managed(
     configuration: Configuration,
-    committed: "Change | None",
+    committed: Change | None,
     options: argparse.Namespace,
     state_dir: Path,
     read: Callable[[str], Configuration],
-) -> "Managed":
+) -> Managed:
     from totemd.daemon.managed.tasks import Managed
     from totemd.services.changes.listed import lists_node
 

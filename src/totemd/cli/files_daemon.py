@@ -268,7 +268,7 @@ def _first_error(error: BaseException) -> BaseException:
     return _first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
-def _summary(store: "FileStore") -> str:
+def _summary(store: FileStore) -> str:
     """Return the status line for `systemctl status`."""
     from totemd.files.core.round import REASONS
 

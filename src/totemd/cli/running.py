@@ -1,16 +1,13 @@
 """A wrapper for `trio.run` that unwraps the exception groups raised by nurseries."""
 
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
 
 import trio
 
 from totemd.host.loop import run_trio
 
-T = TypeVar("T")
 
-
-def run(main: Callable[[], Awaitable[T]], clock: trio.abc.Clock | None = None) -> T:
+def run[T](main: Callable[[], Awaitable[T]], clock: trio.abc.Clock | None = None) -> T:
     """Call `trio.run(main)`, raising a plain exception instead of an exception group where possible.
 
     A group that contains a KeyboardInterrupt is replaced by that interrupt. A group of one exception is replaced by

@@ -23,7 +23,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -48,11 +48,6 @@ from totemd.client.records import (
 from totemd.client.requests import Request
 from totemd.client.sockets import this_process
 
-T = TypeVar("T")
-E = TypeVar("E")
-S = TypeVar("S", bound="Subscription[Any]")
-C = TypeVar("C", bound="BaseClient")
-
 RECONNECT_DELAY_MIN_S = 0.1
 RECONNECT_DELAY_MAX_S = 5.0
 """The upper limit, in seconds, of the exponential backoff between attempts to reconnect to the daemon."""
@@ -61,7 +56,7 @@ UNSUBSCRIBE_TIMEOUT_S = 2.0
 """Timeout for leaving a group at the end of its `async with` block."""
 
 
-class Subscription(Generic[E]):
+class Subscription[E]:
     """An ordered stream of events. Iterate over it, or call `await next_event()`.
 
     Both raise an exception if the connection is lost. Iteration ends with the subscription's `async with` block.
@@ -79,7 +74,7 @@ class Subscription(Generic[E]):
         self._process = this_process()
         self._is_closed = False
 
-    def _attach(self, client: "BaseClient") -> None:
+    def _attach(self, client: BaseClient) -> None:
         """Move a subscription that has not begun to another client."""
         self._backlog = client._backlog
 
@@ -182,13 +177,13 @@ class Group(Subscription[GroupEvent]):
     `members` is the membership as of the last event taken from the queue.
     """
 
-    def __init__(self, client: "Client", name: bytes, backlog: Backlog) -> None:
+    def __init__(self, client: Client, name: bytes, backlog: Backlog) -> None:
         super().__init__(backlog, requests.cpg_join(name), requests.cpg_leave(name))
         self._client = client
         self.name = name
         self.members: tuple[GroupMember, ...] = ()
 
-    def _attach(self, client: "BaseClient") -> None:
+    def _attach(self, client: BaseClient) -> None:
         assert isinstance(client, Client)
         super()._attach(client)
         self._client = client
@@ -240,7 +235,7 @@ class Group(Subscription[GroupEvent]):
             self.members = event.members
 
 
-class MergedSubscription(Subscription[E]):
+class MergedSubscription[E](Subscription[E]):
     """A subscription that shares another subscription's queue, so that their events form one ordered stream."""
 
     def __init__(self, backlog: Backlog, begin: Request[Any], other: Subscription[Any]) -> None:
@@ -282,14 +277,14 @@ class BaseClient:
         self.welcome: Welcome
         """The daemon's handshake reply: its version, node id, cluster name, and an id that changes at each restart."""
 
-    async def call(self, request: Request[T]) -> T:
+    async def call[T](self, request: Request[T]) -> T:
         """Internal: send a request and return its reply. While reconnecting, wait for the connection first."""
         if self._is_inherited():
             async with self._own() as own:
                 return await own.call(request)
         return await (await self._connected()).call(request)
 
-    async def _persist(self, request: Request[T]) -> T:
+    async def _persist[T](self, request: Request[T]) -> T:
         """Send a request and return its reply, retrying for as long as the daemon is busy (error code try_again)."""
         if self._is_inherited():
             async with self._own() as own:
@@ -318,7 +313,7 @@ class BaseClient:
         return self._connection
 
     @asynccontextmanager
-    async def _subscribed(self, subscription: S) -> AsyncIterator[S]:
+    async def _subscribed[S: Subscription[Any]](self, subscription: S) -> AsyncIterator[S]:
         if self._is_inherited():
             async with self._own() as own:
                 subscription._attach(own)
@@ -589,7 +584,7 @@ async def open_client(
 
 
 @asynccontextmanager
-async def connected(client: C) -> AsyncIterator[C]:
+async def connected[C: BaseClient](client: C) -> AsyncIterator[C]:
     """Connect the client, and run its socket IO in a background task until the `async with` block ends."""
     connection = await open_connection(os.fspath(client._path), client._name, client._backlog, client._server)
     client.welcome = connection.welcome

@@ -6,7 +6,7 @@ cannot guarantee that: pytest-asyncio sets up a fixture in one task and tears it
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import ExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import anyio
 
@@ -15,7 +15,7 @@ from totemd.client.sockets import this_process
 if TYPE_CHECKING:
     import asyncio
 
-Job: TypeAlias = Callable[[], Awaitable[object]]
+type Job = Callable[[], Awaitable[object]]
 
 
 @asynccontextmanager
@@ -99,7 +99,7 @@ async def run_to_end(job: Callable[[], Coroutine[object, object, None]]) -> None
             await job()
 
 
-async def _wait_out(task: "asyncio.Task[None]") -> None:
+async def _wait_out(task: asyncio.Task[None]) -> None:
     import asyncio
 
     # anyio's shield does not stop `Task.cancel`, which `asyncio.timeout` uses.

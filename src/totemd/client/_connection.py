@@ -11,7 +11,7 @@ event.
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -34,8 +34,6 @@ from totemd.client.protocol import (
 )
 from totemd.client.records import Welcome
 from totemd.client.requests import Request
-
-T = TypeVar("T")
 
 HELLO_TIMEOUT_S = 10.0
 """Seconds to wait for the daemon's handshake reply when connecting."""
@@ -165,7 +163,7 @@ class Connection:
         self.ready.set()
         self._emptied.set()
 
-    async def call(
+    async def call[T](
         self, request: Request[T], sink: Sink | None = None, *, timeout_s: float | None = None, at_once: bool = False
     ) -> T:
         """Send `request` and return the reply. The daemon may execute the request even if this call is cancelled.
@@ -200,7 +198,7 @@ class Connection:
         finally:
             del self._waiters[request_id]
 
-    async def persist(self, request: Request[T], sink: Sink | None = None) -> T:
+    async def persist[T](self, request: Request[T], sink: Sink | None = None) -> T:
         """Send a request and return its reply, retrying for as long as the daemon is busy (error code try_again)."""
         while True:
             ready = self.ready

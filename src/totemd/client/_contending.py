@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import PurePosixPath
-from typing import Final, NoReturn, TypeAlias, TypeVar
+from typing import Final, NoReturn
 
 import anyio
 from anyio.abc import TaskGroup
@@ -42,9 +42,8 @@ COSTLY_S: Final = 0.01
 """After a read whose result took longer to process, `Follower` rests, so that the next covers more changes."""
 REST_MAX_S: Final = 0.6
 
-T = TypeVar("T")
-Socket: TypeAlias = str | os.PathLike[str] | None
-Failed: TypeAlias = Callable[[TotemdClientError], object]
+type Socket = str | os.PathLike[str] | None
+type Failed = Callable[[TotemdClientError], object]
 """A callback for each error that is followed by a retry. It may raise an exception to give up."""
 
 
@@ -177,7 +176,7 @@ async def _announcing(
         raise failure
 
 
-async def _for_each(items: Sequence[T], request: Callable[[T], Awaitable[None]]) -> None:
+async def _for_each[T](items: Sequence[T], request: Callable[[T], Awaitable[None]]) -> None:
     """Make a request for each item, several at a time, because round trips are slow on a busy host.
 
     Raise the first error, once the other requests have ended.

@@ -3,7 +3,7 @@
 import os
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import anyio
 
@@ -25,8 +25,6 @@ from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
 from totemd.client.sockets import this_process
 
-T = TypeVar("T")
-
 
 class AsyncWatch(Subscription[FileChange]):
     """An ordered stream of file changes. Iterate over it, or call `await next_event()`.
@@ -35,7 +33,7 @@ class AsyncWatch(Subscription[FileChange]):
     which means that everything must be read again.
     """
 
-    def __init__(self, client: "AsyncFiles", path: str, since: int | None, *, stale: bool = False) -> None:
+    def __init__(self, client: AsyncFiles, path: str, since: int | None, *, stale: bool = False) -> None:
         super().__init__(client._backlog, files.watch(path, since=since, stale=stale))
         self._path = path
 
@@ -80,7 +78,7 @@ class AsyncFiles(BaseClient):
         checks_reads = self._server.checks_reads
         return connected(type(self)(self._path, self._name, reconnect=self._reconnect, checks_reads=checks_reads))
 
-    async def call(self, request: Request[T]) -> T:
+    async def call[T](self, request: Request[T]) -> T:
         """Internal: send a request from `totemd.client.files` and return its reply."""
         if self._is_inherited():
             async with self._own() as own:
@@ -95,7 +93,7 @@ class AsyncFiles(BaseClient):
                 )
         return await connection.call(request, timeout_s=timeout_s)
 
-    async def _run_plan(self, plan: Plan[T]) -> T:
+    async def _run_plan[T](self, plan: Plan[T]) -> T:
         """Run an operation that needs several requests, such as a paged listing, and return its result."""
         if self._is_inherited():
             async with self._own() as own:

@@ -10,7 +10,7 @@ Metric names and labels are stable, because dashboards and alerts depend on them
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -23,10 +23,10 @@ from totemd.record import record
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 """The HTTP Content-Type of the Prometheus text format."""
 
-Sample: TypeAlias = tuple[tuple[str, ...], float]
+type Sample = tuple[tuple[str, ...], float]
 """One Prometheus sample: its label values, and its numeric value."""
 
-_Values: TypeAlias = GaugeMetricFamily | CounterMetricFamily
+type _Values = GaugeMetricFamily | CounterMetricFamily
 
 
 @record

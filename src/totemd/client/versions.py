@@ -16,6 +16,6 @@ def version_in(status: Status) -> ClusterVersion:
     return ClusterVersion.of([ProgramVersion(status.nodeid, status.name, Part.DAEMON, status.version, is_present=True)])
 
 
-def cluster_version(daemon: "BlockingClient") -> ClusterVersion:
+def cluster_version(daemon: BlockingClient) -> ClusterVersion:
     """Ask the daemon for the cluster version."""
     return version_in(daemon.status())

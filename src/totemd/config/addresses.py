@@ -4,17 +4,17 @@ addresses. They do no DNS lookups.
 
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from totemd.config.encoding import octets
 from totemd.ids import NodeId
 
-IpVersion: TypeAlias = Literal["ipv4", "ipv6", "ipv4-6", "ipv6-4"]
+type IpVersion = Literal["ipv4", "ipv6", "ipv4-6", "ipv6-4"]
 """The values of `totem.ip_version`. "ipv4-6" and "ipv6-4" allow both address families, and prefer the one named
 first.
 """
 
-Address: TypeAlias = IPv4Address | IPv6Address
+type Address = IPv4Address | IPv6Address
 
 
 def multicast_address(cluster_name: str | bytes, link: int = 0, ipv6: bool = False) -> str:

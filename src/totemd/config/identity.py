@@ -54,7 +54,7 @@ def read_public_key(table: Table) -> bytes | None:
         return None
     try:
         key = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         key = b""
     if len(key) != PUBLIC_KEY_SIZE:
         raise table.error("public_key", f'expected base64 of {PUBLIC_KEY_SIZE} bytes, but "{text}" was given')

@@ -5,7 +5,7 @@ Times are in seconds (`_s`), although the file uses milliseconds. Nothing here r
 """
 
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import printable
 from totemd.ids import HASH_ONLY_SUFFIX as HASH_ONLY_SUFFIX
@@ -17,7 +17,7 @@ JOIN_PORT_DEFAULT = 5406
 WITNESS_EXPECTED_VOTES: Final = 3
 """The expected votes of a cluster with a witness, even while one of its two nodes is being replaced."""
 
-CmapValue: TypeAlias = int | float | str | bytes
+type CmapValue = int | float | str | bytes
 
 
 class CmapType(Enum):

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import TypeAlias, cast
+from typing import cast
 
 from totemd.config.addresses import (
     IpVersion,
@@ -23,7 +23,7 @@ from totemd.errors import AddressAway, ConfigError
 from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX
 
-Resolve: TypeAlias = Callable[[str, str], list[str]]
+type Resolve = Callable[[str, str], list[str]]
 """Type of a host name resolver: takes (name, ip_version) and returns IP addresses. It raises OSError or LookupError
 if the name has none.
 """

@@ -49,7 +49,7 @@ class Section:
     path: str
     line: int
     settings: list[Setting]
-    sections: list["Section"]
+    sections: list[Section]
 
 
 def parse(text: str, file: str) -> Section:

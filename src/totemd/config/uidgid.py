@@ -6,14 +6,14 @@ and `applications` adds process groups and elections to that.
 # These levels have their own sections, because corosync rejects unknown keys in uidgid.
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.config.document import Document, Table
 from totemd.config.model import AccessSettings, Configuration, ConfigWarning, NamedAccount
 from totemd.errors import ConfigError, printable
 from totemd.ids import WEB_USER as WEB_USER
 
-ResolveId: TypeAlias = Callable[[str], int]
+type ResolveId = Callable[[str], int]
 """A function from a user or group name to its id. It raises KeyError (LookupError) if there is none."""
 
 ENTRIES_MAX = 1000
@@ -90,7 +90,7 @@ def _existing(user: str, resolve: ResolveId) -> int | None:
     """Return the user's id, or None if this host has no such user."""
     try:
         return resolve(user)
-    except (LookupError, OSError, ValueError):
+    except LookupError, OSError, ValueError:
         return None
 
 
@@ -134,7 +134,7 @@ def _number(table: Table, key: str, text: str, resolve: ResolveId) -> int:
         return number
     try:
         return resolve(text)
-    except (LookupError, OSError, ValueError):
+    except LookupError, OSError, ValueError:
         raise table.error(
             key, f'there is no {user_or_group} "{text}"; create it or give another name or a numeric id'
         ) from None

@@ -91,7 +91,7 @@ def _bind(sender: socket, source: tuple[object, ...], options: list[tuple[int, i
     return None
 
 
-def act_as_init(daemon: int, reaped: "Callable[[int, int], None] | None" = None) -> list[int]:
+def act_as_init(daemon: int, reaped: Callable[[int, int], None] | None = None) -> list[int]:
     """Install the signal handlers of a container's init process: forward signals to the daemon, reap orphans.
 
     `daemon` is the daemon's pid. Return a list that the caller can poll to wait for the daemon's exit: it is empty

@@ -44,7 +44,7 @@ class Driver:
     def __init__(
         self,
         node: Node,
-        transport: "Transport | KnetTransport",
+        transport: Transport | KnetTransport,
         clients: Clients,
         qb: QbDispatcher,
         epoll: select.epoll,

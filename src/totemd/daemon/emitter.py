@@ -18,7 +18,7 @@ class Emitter:
 
     def __init__(
         self,
-        transport: "Transport | KnetTransport",
+        transport: Transport | KnetTransport,
         held: HeldEffects,
         perform: Callable[[NodeEffect], None],
         give_up: Callable[[str], None],

@@ -53,7 +53,7 @@ def fault(kind: str, path: Path | str, error: object = "") -> dict[str, object]:
 class Inspection:
     """`facts` blocks on the disk and on name lookups. It writes nothing."""
 
-    def __init__(self, state_dir: Path, read: Callable[[], Configuration], managed: "Managed | None") -> None:
+    def __init__(self, state_dir: Path, read: Callable[[], Configuration], managed: Managed | None) -> None:
         self._state_dir = state_dir
         self._read = read
         self._managed = managed

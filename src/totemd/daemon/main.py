@@ -142,7 +142,7 @@ class Daemon:
         run_dir: Path,
         logger: Logger,
         read_configuration: Callable[[], Configuration],
-        managed: "Managed | None" = None,
+        managed: Managed | None = None,
         keeper: CrashNotifier | None = None,
     ) -> None:
         """Open the ring's sockets, the client socket, the state directory and the keys. Raises MachineError or
@@ -251,7 +251,7 @@ class Daemon:
         assert self._exit is not None
         return self._exit.status
 
-    def _open_transport(self) -> "Transport | KnetTransport":
+    def _open_transport(self) -> Transport | KnetTransport:
         end = time.monotonic() + PORT_S
         while True:
             try:
@@ -266,7 +266,7 @@ class Daemon:
                     raise
             time.sleep(0.01)
 
-    def _make_knet(self) -> "KnetMaker | None":
+    def _make_knet(self) -> KnetMaker | None:
         settings = self._configuration.transport.knet
         if settings is None:
             return None
@@ -285,7 +285,7 @@ class Daemon:
             "warning", "MAIN", f"{text}; encrypt it by setting 'secauth: on' and creating a key ({keygen_command})"
         )
 
-    def _make_seal(self) -> "SealMaker | None":
+    def _make_seal(self) -> SealMaker | None:
         settings = self._configuration.seal
         if settings is None:
             if self._knet is None:

@@ -28,7 +28,7 @@ def state_dir_of(path: str, option: Path | str | None) -> Path:
     return Path(option or DEFAULT_STATE_DIR)
 
 
-def last_committed(state_dir: Path) -> "Change | None":
+def last_committed(state_dir: Path) -> Change | None:
     """Read the last committed version of the replicated corosync.conf from `state_dir`; None if there is none."""
     # Check for the directory first, so that unmanaged nodes do not import the modules that parse it.
     if not path_exists(state_dir / "changes"):

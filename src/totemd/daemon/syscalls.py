@@ -9,7 +9,7 @@ import socket
 import time
 from functools import lru_cache
 from importlib import import_module
-from typing import Final, TypeVar
+from typing import Final
 
 from totemd.daemon.net.segments import CONTROL_SIZE, segmentation, split
 from totemd.host.architecture import ARCHITECTURE
@@ -31,8 +31,6 @@ _FUTEX_OP_ADD: Final = 1 << 28
 _FUTEX_OP_CMP_LT: Final = 2 << 24
 
 _SYSCALL: Final = ctypes.CDLL(None, use_errno=True).syscall
-
-_Function = TypeVar("_Function")
 
 
 def python_receive_many(receiver: socket.socket, into: list[tuple[bytes, str]], limit: int) -> bool:
@@ -96,9 +94,9 @@ def _futex_arguments(address: int, operator: int, operand: int) -> tuple[ctypes.
     return tuple(map(ctypes.c_long, (FUTEX_NUMBER, address, _FUTEX_WAKE_OP, operand > 0, 0, address, operation)))
 
 
-def _from_c(name: str, twin: _Function) -> _Function:
+def _from_c[Function](name: str, twin: Function) -> Function:
     try:
-        function: _Function = getattr(import_module("totemd.daemon._syscalls"), name)
+        function: Function = getattr(import_module("totemd.daemon._syscalls"), name)
     except ImportError:
         return twin
     return function

@@ -22,7 +22,7 @@ _SOURCES: Final = {
 }
 
 
-def configured(configuration: "Configuration") -> FailureTimeout:
+def configured(configuration: Configuration) -> FailureTimeout:
     """Compute the failure timeout and the failover time from a configuration, without asking a daemon.
 
     The result assumes that all nodes run this version of totemd with the same failure timeout.

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from shlex import quote
 from string import Formatter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.names import event_text
@@ -17,7 +17,7 @@ from totemd.ids import NodeId
 from totemd.naming import Wording, join_texts, listed, named, say
 from totemd.record import record, replace
 
-Names: TypeAlias = Mapping[int, str] | None
+type Names = Mapping[int, str] | None
 """The names of the nodes by id, or None for texts that give only ids."""
 
 _PROSE_FACTS: Final = ("error", "event", "known", "symptom", "text", "verdict", "warning")
@@ -57,7 +57,7 @@ class Finding:
     """If the cause is unknown, the faults that the path probes have ruled out."""
     check: str = ""
     severity: Severity = Severity.WARNING
-    caused_by: "Finding | None" = None
+    caused_by: Finding | None = None
 
     @property
     def rule(self) -> Rule:
@@ -112,7 +112,7 @@ class Finding:
             return first.begins_with_name
         return format_spec != "reported" and field not in _PROSE_FACTS
 
-    def parts(self) -> Iterator["Finding"]:
+    def parts(self) -> Iterator[Finding]:
         """Yield this finding, and those that its texts include."""
         yield self
         for fact in self.facts.values():

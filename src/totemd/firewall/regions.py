@@ -5,11 +5,10 @@ and the region of the remaining coordinates from there on.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
-T = TypeVar("T")
-Region: TypeAlias = "bool | tuple[tuple[int, Region], ...]"
-Span: TypeAlias = tuple[int, int]
+type Region = bool | tuple[tuple[int, Region], ...]
+type Span = tuple[int, int]
 """The first and the last number of a range."""
 
 LAST: Final = 2**128 - 1
@@ -41,7 +40,7 @@ def boxes(region: Region, depth: int) -> Iterator[tuple[Span, ...]]:
             yield from (((start, end - 1), *rest) for rest in boxes(inner, depth - 1))
 
 
-def fold(join: Callable[[T, T], T], parts: Sequence[T], empty: T) -> T:
+def fold[T](join: Callable[[T, T], T], parts: Sequence[T], empty: T) -> T:
     """Join `parts` in order, by halves: one by one would take quadratic time."""
     if len(parts) < 2:
         return parts[0] if parts else empty

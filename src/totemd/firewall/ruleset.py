@@ -11,14 +11,14 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.errors import OperatorError
 from totemd.firewall.traffic import Traffic, matches, ssh_match
 from totemd.record import record
 from totemd.written import decode_text, plain_spaces
 
-Objects: TypeAlias = dict[str, list[Any]]
+type Objects = dict[str, list[Any]]
 """The parts of a table in nft's JSON, by kind."""
 
 TABLE: Final = "inet totemd"
@@ -124,7 +124,7 @@ def _parse(text: str) -> Objects:
     """Return the objects that `text` creates, by kind, after checking its tables and base chains."""
     try:
         items = json.loads(run(["unshare", "--net", "sh", "-c", _DESCRIBE], text))["nftables"]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # nft 1.0.6 prints invalid JSON for a dormant table.
         raise FirewallError("nft cannot describe the ruleset; remove any flags from the table") from None
     parsed = _by_kind(items)

@@ -42,7 +42,7 @@ def is_activation(path: str) -> bool:
 class ChangeFlag:
     """Creates a file after each change. totemd-firewall.service removes it before reading, so no change is missed."""
 
-    def __init__(self, state: "State | CommittedView", directory: Path) -> None:
+    def __init__(self, state: State | CommittedView, directory: Path) -> None:
         self._state = state
         self._path = directory / FLAG
         self._seen: list[tuple[int, str, int]] = []

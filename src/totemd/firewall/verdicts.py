@@ -141,7 +141,7 @@ class _Packet:
 
     def _sequence(self, first: _Effect, second: _Effect) -> _Effect:
         later = (self._sets.both(first.undecided, each) for each in second)
-        return _Effect(*map(self._sets.either, first._replace(undecided=False), later))
+        return _Effect(*map(self._sets.either, first._replace(undecided=False), later, strict=False))
 
     def _choice(self, branches: list[tuple[Region, _Effect]]) -> _Effect:
         parts = ([self._sets.both(region, each) for each in effect] for region, effect in branches)
@@ -227,7 +227,7 @@ class _Packet:
         if value == "*":
             raise _Unknown
         if "concat" in key and isinstance(value, dict) and "concat" in value:
-            return self._sets.both(*map(self._equal, key["concat"], value["concat"]))
+            return self._sets.both(*map(self._equal, key["concat"], value["concat"], strict=False))
         if "&" in key and _name(key["&"][0]) == "tcp flags":
             return _flags(self._fields["tcp flags"]) & _flags(key["&"][1]) == _flags(value)
         field = self._fields.get(_name(key))

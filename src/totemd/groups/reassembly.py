@@ -10,7 +10,7 @@ any whole messages that follow in the same packet, because the other members del
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
@@ -58,7 +58,7 @@ class _Unfinished:
         self.size += len(piece)
 
 
-_Set: TypeAlias = dict[NodeId, _Unfinished]
+type _Set = dict[NodeId, _Unfinished]
 
 
 class Reassembly:

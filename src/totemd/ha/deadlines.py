@@ -11,7 +11,7 @@ from pathlib import Path
 from totemd.host.clock import clock
 
 
-def _mapped(path: Path, *initial: float) -> "memoryview[float]":
+def _mapped(path: Path, *initial: float) -> memoryview[float]:
     """Map a file of numbers, and create it if necessary. Raises OSError."""
     unset = struct.pack(f"{len(initial)}d", *initial)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -29,10 +29,10 @@ class _Shared:
     def __init__(self, index: int) -> None:
         self._index = index
 
-    def __get__(self, owner: "Deadline | Feeding | Pulse", kind: object) -> float:
+    def __get__(self, owner: Deadline | Feeding | Pulse, kind: object) -> float:
         return owner.values[self._index]
 
-    def __set__(self, owner: "Deadline | Feeding | Pulse", value: float) -> None:
+    def __set__(self, owner: Deadline | Feeding | Pulse, value: float) -> None:
         owner.values[self._index] = value
 
 

@@ -91,7 +91,7 @@ def _read_starters(units: Sequence[str]) -> dict[str, set[str]]:
         try:
             shown = subprocess.run(words, capture_output=True, text=True, timeout=QUERY_S, check=True).stdout
             blocks = dict(zip(new, shown.strip().split("\n\n"), strict=True))
-        except (OSError, subprocess.SubprocessError, ValueError):
+        except OSError, subprocess.SubprocessError, ValueError:
             blocks = dict.fromkeys(new, "")
         for unit, block in blocks.items():
             rows = [line.partition("=") for line in block.splitlines()]

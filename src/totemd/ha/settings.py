@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import fields
 from enum import Enum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.documents import InvalidDocument
 from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, Fencing, Resources
@@ -16,7 +16,7 @@ from totemd.ha.core.model.payload_names import FORMS
 from totemd.record import record, replace
 from totemd.releases import Feature, Release
 
-Settings: TypeAlias = Mapping[str, Any]
+Settings = Mapping[str, Any]
 """Some or all settings of a service, by key. None stands for the default that suits the service."""
 
 

@@ -257,7 +257,7 @@ class View(Cluster):
         """The services in the forecast of each node's failure, by name."""
         return {}
 
-    def with_definitions(self, definitions: Mapping[str, Definition]) -> "View":
+    def with_definitions(self, definitions: Mapping[str, Definition]) -> View:
         """Return a copy of this view with only these services, for checks and placement."""
         snapshot = self.snapshot.with_definitions(definitions)
         parts = self.ring, self.nodes, self.present, self.read_only, self.replicas

@@ -4,7 +4,7 @@ import select
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from totemd.errors import AddressAway
 from totemd.host.addresses import AddressMonitor, machine_addresses, may_bind
@@ -22,8 +22,6 @@ BOOT_S: Final = 15.0
 SEARCH_INTERVAL_S: Final = 0.1
 """Interval for reading the other nodes' replies while asking them for this node's address."""
 
-Found = TypeVar("Found")
-
 
 class Search(Protocol):
     """A query that asks the other nodes whether this node's address has changed.
@@ -38,7 +36,7 @@ class Search(Protocol):
     def close(self) -> None: ...
 
 
-def wait_for_own_address(
+def wait_for_own_address[Found](
     find: Callable[[], tuple[str, Found]],
     tell: Callable[[str], None],
     start_search: Callable[[], Search | None] = lambda: None,

@@ -9,7 +9,7 @@ import socket
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.config.addresses import needs_zone, without_zone
 from totemd.config.model import TransportSettings
@@ -34,7 +34,7 @@ _IFREQ_HARDWARE: Final = struct.Struct("16s2x6s16x")
 _IFREQ_MTU: Final = struct.Struct("16si20x")
 """The layout of struct ifreq for reading an interface's MTU (netdevice(7))."""
 
-SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
+type SocketAddress = tuple[str, int] | tuple[str, int, int, int]
 
 
 @record

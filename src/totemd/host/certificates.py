@@ -107,7 +107,7 @@ def _generate(names: Iterable[str]) -> bytes:
     return secret + certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def _host(name: str) -> "GeneralName":
+def _host(name: str) -> GeneralName:
     from cryptography import x509
 
     try:

@@ -138,7 +138,7 @@ def read_request(program: Program) -> list[str] | None:
             if os.fstat(file.fileno()).st_uid not in (0, os.geteuid()):
                 return None
             words = json.loads(file.read(_REQUEST_BYTES_MAX) or b"null")
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return None
     if isinstance(words, list) and all(isinstance(word, str) for word in words):
         return words

@@ -210,5 +210,5 @@ def _descriptor(stream: TextIO | None) -> int | None:
     # Do not assume the usual number, such as 2: once the stream is closed, another file may reuse it.
     try:
         return None if stream is None else stream.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Protocol, TypeVar, TypeVarTuple
+from typing import Final, Protocol
 
 import trio
 
@@ -23,11 +23,8 @@ FALLBACK_POLL_S: Final = 0.005
 Normally the loop notices such IO by watching trio's epoll descriptor. This limit applies only if it cannot.
 """
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
-
-def run_trio(main: Callable[[*Ts], Awaitable[T]], *arguments: *Ts, clock: trio.abc.Clock | None = None) -> T:
+def run_trio[*Ts, T](main: Callable[[*Ts], Awaitable[T]], *arguments: *Ts, clock: trio.abc.Clock | None = None) -> T:
     """Like `trio.run`, but a signal during trio's shutdown prints no traceback."""
 
     async def run() -> T:

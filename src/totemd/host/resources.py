@@ -84,7 +84,7 @@ class Pressure:
             if words[0] != b"usage_usec":
                 return float(words[1])
             busy_s = int(words[1]) / 1e6
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             busy_s = 0.0
         return self._cpus * time.monotonic() - busy_s
 
@@ -119,7 +119,7 @@ class Pressure:
         try:
             _, waited_ns, slices = _read(self._schedstat).split()
             return int(waited_ns), int(slices)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
 

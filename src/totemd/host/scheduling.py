@@ -7,12 +7,9 @@ Without the privilege (not root, no CAP_SYS_NICE, or in a container), totemd run
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from totemd.config.logs import NICE_BEST
 from totemd.config.model import SystemSettings
-
-Argument = TypeVar("Argument")
 
 
 def raise_priority(settings: SystemSettings) -> str | None:
@@ -43,7 +40,7 @@ def raise_priority(settings: SystemSettings) -> str | None:
     return None
 
 
-def at_this_priority(action: Callable[[Argument], None]) -> Callable[[Argument], None]:
+def at_this_priority[Argument](action: Callable[[Argument], None]) -> Callable[[Argument], None]:
     """Wrap `action` so that a worker thread runs it at the caller's real-time priority.
 
     This is for work that the ring has to wait for. The thread returns to normal priority afterwards.
@@ -52,7 +49,7 @@ def at_this_priority(action: Callable[[Argument], None]) -> Callable[[Argument],
         policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)
         if policy & ~os.SCHED_RESET_ON_FORK != os.SCHED_RR:
             return action
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         # These calls are optional in Python builds, and musl rejects them.
         return action
 

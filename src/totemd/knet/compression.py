@@ -3,8 +3,6 @@
 Each sender chooses its own algorithm (knet_compression_model), and every receiver must support that algorithm.
 """
 
-from __future__ import annotations
-
 import importlib
 from typing import Final, Protocol
 

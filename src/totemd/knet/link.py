@@ -46,13 +46,13 @@ NO_ANSWER: Final = "the other end does not answer"
 class Wire(Protocol):
     """The callbacks through which a link sends pings and MTU probes, and reports changes of its state."""
 
-    def ping(self, link: "Link", now: float) -> None:
+    def ping(self, link: Link, now: float) -> None:
         """Send a ping over the link."""
 
-    def probe(self, link: "Link", size: int) -> None:
+    def probe(self, link: Link, size: int) -> None:
         """Send an MTU probe of `size` bytes, including all headers."""
 
-    def changed(self, link: "Link") -> None:
+    def changed(self, link: Link) -> None:
         """Notify the transport that a link went up or down, started or stopped missing ping replies, or changed its
         MTU.
         """

@@ -13,7 +13,7 @@ import base64
 import binascii
 import hmac
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgpack
 
@@ -97,7 +97,7 @@ class Go:
     ident: bytes
 
 
-Message: TypeAlias = LeaderAnnouncement | Registration | Offer | Ready | OfferRejected | Go
+type Message = LeaderAnnouncement | Registration | Offer | Ready | OfferRejected | Go
 
 
 class WrongCode(OperatorError):
@@ -153,7 +153,7 @@ def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
                 )
             return None
         return _READERS[type_name](fields)
-    except (BadPacket, WrongCode):
+    except BadPacket, WrongCode:
         raise
     except Exception as error:
         # msgpack raises half a dozen exception types, and the readers add others for missing or mistyped fields.

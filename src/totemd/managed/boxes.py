@@ -113,7 +113,7 @@ def _exchange(private_key: bytes, public_key: bytes) -> bytes:
         ) from None
 
 
-def _cipher(shared: bytes, sender: bytes, recipient: bytes, ephemeral: bytes) -> "AESGCM":
+def _cipher(shared: bytes, sender: bytes, recipient: bytes, ephemeral: bytes) -> AESGCM:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF

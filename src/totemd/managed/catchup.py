@@ -228,7 +228,7 @@ class CatchUp:
         # In a cluster without per-node key pairs, the ring's encryption is the only authentication.
         return self._identity is None or self._environment.public_key(nodeid) is not None
 
-    def _request_pieces(self, fetch: "_Fetch", now: float) -> None:
+    def _request_pieces(self, fetch: _Fetch, now: float) -> None:
         self._deadline = now + REPLY_TIMEOUT_S
         body = _FETCH.pack(FETCH, fetch.nonce, self._environment.version, fetch.first_missing())
         self._environment.send(fetch.source, body)

@@ -141,7 +141,7 @@ def _unpack(data: bytes) -> Handover:
         match msgpack.unpackb(fields, max_array_len=2, max_map_len=0):
             case [bytes(handed), bytes() | None as key_ring]:
                 return Handover(handed, key_ring)
-    except (zlib.error, ValueError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
+    except zlib.error, ValueError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException:
         pass
     raise BadPacket(
         _DROP_REASON, text="the configuration downloaded from another node cannot be decompressed or decoded"

@@ -80,7 +80,7 @@ class Change:
         return data
 
     @staticmethod
-    def decode(data: bytes) -> "Change":
+    def decode(data: bytes) -> Change:
         """Parse a serialized configuration change. Raise BadPacket if `data` is invalid."""
         reader = _Reader(data, "change", 12, CHANGE_SIZE_MAX)
         if reader.number(1) != _FORMAT:
@@ -126,7 +126,7 @@ class HistoryEntry:
         return data
 
     @staticmethod
-    def decode(data: bytes) -> "HistoryEntry":
+    def decode(data: bytes) -> HistoryEntry:
         """Parse a serialized configuration history entry. Raise BadPacket if `data` is invalid."""
         size_max = TEXT_MAX_BYTES + REASONS_MAX * (REASON_MAX + 16) + 16 * 1024
         reader = _Reader(data, "history entry", 11, size_max, more=1)

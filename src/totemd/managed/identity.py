@@ -42,11 +42,11 @@ class Identity:
         """The key in use, and then the spare ones."""
         return (self.private_key, *self.spare_keys)
 
-    def with_spare(self, private_key: bytes) -> "Identity":
+    def with_spare(self, private_key: bytes) -> Identity:
         """Return this identity with another spare key, which may displace the oldest."""
         return Identity(self.uuid, self.private_key, (private_key, *self.spare_keys)[:SPARE_KEYS_MAX])
 
-    def using(self, public_key: bytes | None) -> "Identity":
+    def using(self, public_key: bytes | None) -> Identity:
         """Return this identity with the spare key for `public_key` in use; unchanged if it has none."""
         for spare in self.spare_keys:
             if Identity(self.uuid, spare).public_key == public_key:
@@ -69,7 +69,7 @@ class Identity:
         return json.dumps(fields, indent=2).encode() + b"\n"
 
     @staticmethod
-    def parse(data: bytes) -> "Identity":
+    def parse(data: bytes) -> Identity:
         """Parse the content of an identity file. Raise BadIdentity if it is invalid."""
         try:
             if len(data) > FILE_SIZE_MAX:

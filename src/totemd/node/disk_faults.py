@@ -31,7 +31,7 @@ class DiskFaults:
         files: Files,
         voting: NodeVoting,
         shutdown: NodeShutdown,
-        reporter: "Reporter | None",
+        reporter: Reporter | None,
     ) -> None:
         self._context = context
         self._core = core

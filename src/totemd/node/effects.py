@@ -3,8 +3,6 @@
 The daemon or the simulator performs all requests, including the ring protocol's, in the order of emission.
 """
 
-from typing import TypeAlias
-
 from totemd.config.model import Configuration, LoggingSettings, WitnessSettings
 from totemd.ids import NodeId
 from totemd.record import record
@@ -129,7 +127,7 @@ class Exit:
     reason: str
 
 
-NodeEffect: TypeAlias = (
+type NodeEffect = (
     RingEffect
     | SendNow
     | SendToSidePort

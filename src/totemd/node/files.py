@@ -1,13 +1,12 @@
 """Reading and writing of the files in which the daemon's services keep state across restarts."""
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.node.effects import PersistFile
 
-Load: TypeAlias = Callable[[str], bytes | None]
-Stored: TypeAlias = Callable[[str | None], None]
+type Load = Callable[[str], bytes | None]
+type Stored = Callable[[str | None], None]
 
 
 class Files:

@@ -25,7 +25,7 @@ class GoingNodes:
     """The daemon's part in a shutdown of several nodes."""
 
     def __init__(
-        self, context: NodeContext, core: Core, entries: ClientEntries, witness: "WitnessService | None"
+        self, context: NodeContext, core: Core, entries: ClientEntries, witness: WitnessService | None
     ) -> None:
         self._context = context
         self._core = core

@@ -147,11 +147,11 @@ class Node:
         random: Random,
         emit: Callable[[NodeEffect], bool | None],
         now: float,
-        seal: "SealMaker | None" = None,
-        knet: "KnetMaker | None" = None,
+        seal: SealMaker | None = None,
+        knet: KnetMaker | None = None,
         load_file: Load = lambda name: None,
         stored_changes: Mapping[str, bytes] = _NOTHING_STORED,
-        open_box: "OpenBox | None" = None,
+        open_box: OpenBox | None = None,
         ring_seq_margin: int = RING_SEQ_MARGIN,
         boot: str | None = None,
         tracked_expected_votes: int | None = None,
@@ -222,7 +222,7 @@ class Node:
         self._make_sessions(own_uid)
         self._fill_cmap()
 
-    def _make_transport(self, seal: "SealMaker | None", knet: "KnetMaker | None") -> None:
+    def _make_transport(self, seal: SealMaker | None, knet: KnetMaker | None) -> None:
         """Create the layers between the sockets and the ring: encryption or knet, and the packet filter."""
         context = self.context
         self.gate: Gate = Gate(self.nodeid, context.configuration)
@@ -319,7 +319,7 @@ class Node:
         self.ring.use_voting(self.voting)
 
     def _make_managed_services(
-        self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None", machine: str
+        self, stored_changes: Mapping[str, bytes], open_box: OpenBox | None, machine: str
     ) -> None:
         # Imported lazily, because only managed clusters need them.
         from totemd.node.replication import Replication
@@ -769,7 +769,7 @@ class Node:
             self.voting.review_witness()
 
     @property
-    def witness(self) -> "WitnessService | None":
+    def witness(self) -> WitnessService | None:
         """The service that asks the witness of a two-node cluster for its tie-breaking vote.
 
         None unless totemd manages corosync.conf, because only such clusters can have a witness.
@@ -1124,7 +1124,7 @@ class Node:
         if self.reporter is not None:
             self.reporter.pauses(nodeid, seconds)
 
-    def _link_changed(self, link: "Link", links: "Collection[Link]") -> None:
+    def _link_changed(self, link: Link, links: Collection[Link]) -> None:
         if self.reporter is not None:
             self.reporter.link_changed(link, links)
 

@@ -33,7 +33,7 @@ class Reloads:
         context: NodeContext,
         cmap: Cmap,
         settings: LiveSettings,
-        reporter: "Reporter | None",
+        reporter: Reporter | None,
         activate: Callable[[Configuration], None],
         timeouts: TimeoutChanges,
     ) -> None:

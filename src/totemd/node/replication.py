@@ -165,7 +165,7 @@ class Replication:
         self.changes.accept_keys()
         self.write(self.changes.active().text, key_file)
 
-    def _parse_keys(self, key_ring: bytes) -> "KeyRing | None":
+    def _parse_keys(self, key_ring: bytes) -> KeyRing | None:
         # Imported lazily, because an unencrypted ring does not need it.
         from totemd.seal.keys import KeyRing
 

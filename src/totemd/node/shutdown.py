@@ -33,7 +33,7 @@ class NodeShutdown:
         cpg: Cpg,
         votequorum: VoteQuorum | None,
         clients: Dismissal,
-        reporter: "Reporter | None",
+        reporter: Reporter | None,
     ) -> None:
         self._context = context
         self._ring = ring

@@ -17,7 +17,7 @@ SECRETS_NAMED_MAX: Final = 20
 CONFIRMED: Final = "Confirmed: the cluster has quorum with the new configuration."
 
 
-def invitation(made: "NewTicket", *, uses: int = 1, witness: bool = False, issuer: str | None = None) -> str:
+def invitation(made: NewTicket, *, uses: int = 1, witness: bool = False, issuer: str | None = None) -> str:
     """Return a new ticket, with the instructions for its use."""
     option = "" if issuer is None else f" --issuer {issuer}"
     address, port = made.contacts[0]
@@ -31,14 +31,14 @@ def invitation(made: "NewTicket", *, uses: int = 1, witness: bool = False, issue
     )
 
 
-def removal(done: "Removal") -> str:
+def removal(done: Removal) -> str:
     """Describe the removal of another node."""
     text = f"Removed {node_name(done.nodeid, done.name)} in configuration version {done.version}. "
     text += "The remaining nodes have a new cluster key. " if done.sealed else ""
     return f"{text}The removed host can return only as a new node, with a new ticket.{_advice(done)}"
 
 
-def departure(done: "Departure") -> str:
+def departure(done: Departure) -> str:
     """Describe the removal of this node."""
     text = f"{node_name(done.nodeid, done.name)} is leaving the cluster and no longer counts towards quorum. "
     text += "The local daemon has stopped. " if done.ended else "The local daemon is still running: stop it. "
@@ -47,7 +47,7 @@ def departure(done: "Departure") -> str:
     return f"{text}To join a cluster again: totemctl cluster join --replace{_advice(done)}"
 
 
-def _advice(done: "Removal") -> str:
+def _advice(done: Removal) -> str:
     text = f"\n{done.advice}." if done.advice else ""
     if done.secrets:
         text += "\nReplace the secrets in these shared files, because the removed node may have seen them:"
@@ -66,7 +66,7 @@ def restart_notice(keys: Sequence[str]) -> str:
     )
 
 
-def reload(done: "Reloaded", waiting: Sequence[str], names: Mapping[int, str]) -> str:
+def reload(done: Reloaded, waiting: Sequence[str], names: Mapping[int, str]) -> str:
     """Describe a reload, apart from its refusals. `waiting` has the lines about settings that need a restart."""
     whose = " of this node" if done.refused or done.silent else ""
     lines = [f"The configuration file{whose} was reloaded{'' if waiting else ' and is in effect'}.", *waiting]
@@ -76,7 +76,7 @@ def reload(done: "Reloaded", waiting: Sequence[str], names: Mapping[int, str]) -
     return "\n".join(lines)
 
 
-def reload_refusals(done: "Reloaded", names: Mapping[int, str]) -> list[str]:
+def reload_refusals(done: Reloaded, names: Mapping[int, str]) -> list[str]:
     """Return a line for each node that rejected its file."""
     return [
         f"{node_label(int(nodeid), names)} rejected its configuration file and keeps its "

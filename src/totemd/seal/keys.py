@@ -45,7 +45,7 @@ class Key:
     ident: bytes
 
     @classmethod
-    def of(cls, secret: bytes) -> "Key":
+    def of(cls, secret: bytes) -> Key:
         """Create a key from a secret, deriving its id."""
         return cls(secret, hkdf_expand(hkdf_extract(b"", secret), b"totemd key id 1")[:IDENT_SIZE])
 
@@ -78,7 +78,7 @@ class KeyRing:
     retired: tuple[Key, ...] = ()
 
     @classmethod
-    def parse(cls, data: bytes) -> "KeyRing":
+    def parse(cls, data: bytes) -> KeyRing:
         """Parse a key file. Raise OperatorError if it is invalid; the message never quotes the file's content."""
         first, _, rest = data.partition(b"\n")
         if first.rstrip() == _FIRST_LINE:
@@ -108,13 +108,13 @@ class KeyRing:
         """Return all keys, starting with the sending key."""
         return (self.sending, *self.accepted, *self.retired)
 
-    def accepting(self, key: Key) -> "KeyRing":
+    def accepting(self, key: Key) -> KeyRing:
         """Return a key ring that also accepts `key`. This is the first step of a rotation."""
         if key.ident in (self.sending.ident, *_idents(self.accepted)):
             return self
         return _bounded(self.sending, (key, *self.accepted), _without(self.retired, key))
 
-    def sending_with(self, key: Key) -> "KeyRing":
+    def sending_with(self, key: Key) -> KeyRing:
         """Return a copy of these keys in which `key` encrypts outgoing packets.
 
         The previous sending key is still accepted for incoming packets. This is the second step of a key rotation.
@@ -124,14 +124,14 @@ class KeyRing:
         accepted = (self.sending, *_without(self.accepted, key))
         return _bounded(key, accepted, _without(self.retired, key))
 
-    def for_newcomer(self) -> "KeyRing":
+    def for_newcomer(self) -> KeyRing:
         """Return a key ring with only the current key, for a joining node.
 
         Older keys are left out so that the new node cannot decrypt earlier traffic.
         """
         return KeyRing(self.sending)
 
-    def settled(self) -> "KeyRing":
+    def settled(self) -> KeyRing:
         """Return a key ring in which every key except the sending key is retired. This completes a key rotation."""
         return _bounded(self.sending, (), (*self.accepted, *self.retired))
 

@@ -6,7 +6,7 @@ Fields are little-endian. Trailing bytes are ignored, so that later versions can
 from collections.abc import Callable
 from enum import IntEnum
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
@@ -128,7 +128,7 @@ class Body:
     data: bytes
 
 
-Message: TypeAlias = Hello | Challenge | Response | Ruling | Body
+type Message = Hello | Challenge | Response | Ruling | Body
 
 
 def encode_credentials(credentials: Credentials) -> bytes:

@@ -33,7 +33,7 @@ class Notice:
         return _HEAD.pack(self.version, len(nodes)) + b"".join(map(_NODEID.pack, nodes)) + origin
 
     @staticmethod
-    def decode(data: bytes) -> "Notice":
+    def decode(data: bytes) -> Notice:
         """Parse a notice. Raise BadPacket if it is malformed."""
         if len(data) < _HEAD.size:
             raise BadPacket("removal notice truncated", f"{len(data)} bytes, expected at least {_HEAD.size}")

@@ -10,7 +10,7 @@ which may count them as dropped or queue a reply.
 from collections import Counter
 from collections.abc import Callable, Collection
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
@@ -44,7 +44,7 @@ Without a limit, packets with forged node ids could exhaust memory.
 WILL_COUNTER: Final = 1 << 62
 """Packet counters from this value up are reserved for the daemon's "will": the leave message sent if it crashes."""
 
-_Bytes: TypeAlias = bytes | bytearray | memoryview
+type _Bytes = bytes | bytearray | memoryview
 
 Encrypt = Callable[[bytes, _Bytes, bytes], bytes]
 _counter_of: Final = Struct("<Q").unpack_from

@@ -10,7 +10,7 @@ shuts down even if a client objects.
 from collections.abc import Callable
 from enum import IntEnum
 from itertools import count
-from typing import ClassVar, Final, TypeAlias
+from typing import ClassVar, Final
 
 from totemd.config.model import CmapEntry, CmapType
 from totemd.errors import BadPacket, Code, ServiceError
@@ -36,10 +36,10 @@ _ERROR_TEXT_MAX: Final = 4000
 RELOAD_REFUSED: Final = Code.INVALID_PARAM
 """The error code that clients get for a failed reload. The details are in the error text."""
 
-ReloadDone: TypeAlias = Callable[[str | None], None]
+type ReloadDone = Callable[[str | None], None]
 """Callback for the result of a configuration reload on this node: None on success, otherwise the error text."""
 
-ShutdownDone: TypeAlias = Callable[[Code], None]
+type ShutdownDone = Callable[[Code], None]
 """Callback for the result of a shutdown request: OK if the node is shutting down, or BUSY if a client objects."""
 
 

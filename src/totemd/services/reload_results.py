@@ -1,7 +1,7 @@
 """Collects the results of a cluster-wide reload of corosync.conf: the node that requested it asks the others."""
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import Code, ServiceError
 from totemd.ids import NodeId
@@ -29,7 +29,7 @@ class ReloadOutcome:
     """The members whose reload result is unknown: they timed out, left, or do not support reporting it."""
 
 
-OutcomeDone: TypeAlias = Callable[[ReloadOutcome], None]
+type OutcomeDone = Callable[[ReloadOutcome], None]
 
 
 class _Result:

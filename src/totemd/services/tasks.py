@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import astuple
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgpack
 
@@ -65,7 +65,7 @@ class TaskState(StrEnum):
 _PRECEDENCE: Final = (TaskState.VOID, TaskState.LOST, TaskState.PROMISED, TaskState.RUNNING, TaskState.DONE)
 """If members report different states, the one that comes later here counts."""
 
-_RowId: TypeAlias = tuple[bytes, bytes]
+type _RowId = tuple[bytes, bytes]
 """An owner and a key."""
 
 
@@ -100,7 +100,7 @@ class Row:
 _WIRE_TYPES: Final = [bytes, bytes, bytes, bytes, int, bool, str, str, bytes]
 """The types of a row's fields in a message. Later releases may append more."""
 
-Found: TypeAlias = Callable[[Row | ServiceError | None], None]
+type Found = Callable[[Row | ServiceError | None], None]
 """Gets the row that counts for a key; None if the key is unused; or an error if that is unknown."""
 
 

@@ -25,7 +25,7 @@ import sys
 import time
 from contextlib import ExitStack, suppress
 from itertools import product
-from typing import Final, TypeAlias
+from typing import Final
 
 PORTS: Final = range(20_000, 32_000)
 PORT_STEP: Final = 10
@@ -37,7 +37,7 @@ The relay binds those ports too, so that the kernel does not answer the probes.
 BUFFER_BYTES: Final = 4 << 20
 ATTEMPTS: Final = 20
 
-Endpoint: TypeAlias = tuple[str, int]
+type Endpoint = tuple[str, int]
 
 
 def _choose_endpoints(count: int, port_step: int) -> list[Endpoint]:

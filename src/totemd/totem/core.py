@@ -6,7 +6,7 @@ Each part consists of functions that take a `Core`, and `ring.Ring` dispatches t
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
@@ -25,7 +25,7 @@ from totemd.totem.sequencing.state import Sequencing
 from totemd.totem.stats import RingStats
 from totemd.wire.packets import PacketType
 
-Random: TypeAlias = Callable[[], float]
+type Random = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
 FULL_SIZE_MAX: Final = 9000

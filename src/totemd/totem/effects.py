@@ -4,8 +4,6 @@ Safety depends on the order: a ring number must be on disk before a packet that 
 "Membership").
 """
 
-from typing import TypeAlias
-
 from totemd.ids import NodeId
 from totemd.record import record
 
@@ -77,4 +75,4 @@ class Log:
     text: str
 
 
-RingEffect: TypeAlias = Broadcast | Unicast | PersistRingSeq | LastWill | ProbeHosts | Log
+type RingEffect = Broadcast | Unicast | PersistRingSeq | LastWill | ProbeHosts | Log

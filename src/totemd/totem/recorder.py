@@ -5,14 +5,14 @@ does not touch the recorder.
 """
 
 from collections import deque
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.totem.stats import RingStats
 
 SECONDS_MAX: Final = 600
 """Number of seconds of token statistics that are kept. Seconds without a token visit are not stored."""
 
-Second: TypeAlias = tuple[float, int, int, int, int, int]
+type Second = tuple[float, int, int, int, int, int]
 """The token statistics of one second.
 
 The fields are: end time by the node's clock, token visits, longest time between visits (in 0.1 ms), message packets

@@ -102,7 +102,7 @@ class Agent:
                     "the `totemctl web login --act` process, which runs the web UI's commands, does not answer: "
                     "check whether that process is suspended"
                 ) from None
-            except (trio.BrokenResourceError, trio.ClosedResourceError, trio.EndOfChannel):
+            except trio.BrokenResourceError, trio.ClosedResourceError, trio.EndOfChannel:
                 raise ConnectionLost(
                     "`totemctl web login --act` has exited: run it again to use commands in the web UI"
                 ) from None

@@ -160,7 +160,7 @@ class Application:
         try:
             wanted = json.loads(await _body(request))
             command, nodeid = str(wanted["command"]), wanted["nodeid"]
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             return PlainTextResponse("Invalid command request.\n", 400)
         if login.agent is None:
             return PlainTextResponse("This session is read-only. To run commands: totemctl web login --act\n", 403)

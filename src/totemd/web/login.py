@@ -58,7 +58,7 @@ def _print_link(reply: dict[str, Any]) -> None:
         )
 
 
-def _run_ui_commands(service: "_Service", arguments: Namespace) -> None:
+def _run_ui_commands(service: _Service, arguments: Namespace) -> None:
     """Run the commands that the user selects in the web UI, with this process's privileges.
 
     Continue until Ctrl-C, or until the web server stops.

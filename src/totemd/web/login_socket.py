@@ -9,7 +9,7 @@ import json
 import pwd
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
@@ -22,7 +22,7 @@ from totemd.web.paths import SOCKET_NAME
 REQUEST_TIMEOUT_S: Final = 5.0
 """How long a client may take to send its request."""
 
-Answer: TypeAlias = Callable[[str, Mapping[str, Any], Agent | None], Mapping[str, object]]
+type Answer = Callable[[str, Mapping[str, Any], Agent | None], Mapping[str, object]]
 """The callback that handles a request from `totemctl web login` or `totemctl web token`.
 
 It takes the user name, the request, and a connection over which totemctl runs the web UI's commands (None without
@@ -76,7 +76,7 @@ def _read(line: bytes) -> Mapping[str, Any]:
     """Parse one line of JSON from the login socket. Return {} if the line is not a JSON object."""
     try:
         request = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return request if isinstance(request, dict) else {}
 

@@ -4,7 +4,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
@@ -25,8 +25,6 @@ from totemd.ha.core.model.public import public_definition
 from totemd.ha.status import Overview, ServiceStatus
 from totemd.record import record, replace
 from totemd.web.charts import INTERVAL_S, Samples
-
-T = TypeVar("T")
 
 EVENTS_MAX: Final = 1000
 """The number of recent cluster events that the web UI keeps. It equals the daemon's limit for one history query."""
@@ -80,7 +78,7 @@ def _public(service: ServiceStatus) -> ServiceStatus:
     return replace(service, definition=service.definition and public_definition(service.definition))
 
 
-class QueryCache(Generic[T]):
+class QueryCache[T]:
     """A cache that keeps the result or error of one query for a short time, so that concurrent callers share it."""
 
     def __init__(self, ask: Callable[[], Awaitable[T]], kept_s: float) -> None:
@@ -202,7 +200,7 @@ class Source:
         """Return the daemon's metrics. Raise TotemdClientError if it does not answer."""
         return await self._metrics.get()
 
-    async def ask(self, question: Callable[[Client], Awaitable[T]]) -> T:
+    async def ask[T](self, question: Callable[[Client], Awaitable[T]]) -> T:
         """Run an uncached query against the daemon. Raise TotemdClientError on failure or timeout."""
         if self._client is None:
             raise ConnectionLost(self._problem)

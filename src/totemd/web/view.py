@@ -1,14 +1,14 @@
 """Types and helpers for the web UI's views. A view returns a template name and the template's context."""
 
 from collections.abc import Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 from totemd.diagnosis.names import capitalized
 
-Query: TypeAlias = Mapping[str, str]
+type Query = Mapping[str, str]
 """The parameters in an HTTP request's query string, by name."""
 
-ViewResult: TypeAlias = tuple[str, dict[str, Any]]
+type ViewResult = tuple[str, dict[str, Any]]
 
 
 def message_page(text: str, back: str = "/") -> ViewResult:

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -43,8 +43,6 @@ from totemd.web.picture import draw
 from totemd.web.service_table import service_table
 from totemd.web.source import REPLY_TIMEOUT_S, ClusterSnapshot, QueryCache, Source
 from totemd.web.view import Query, ViewResult, message_page, number
-
-T = TypeVar("T")
 
 EVENTS_SHOWN: Final = 100
 """The number of incidents on one page of the history, and of events on a service's page."""
@@ -133,7 +131,7 @@ class Views:
             "tickets": issued or (),
         }
 
-    async def _ask_as_admin(self, caller: Caller, question: Callable[[Client], Awaitable[T]]) -> T | None:
+    async def _ask_as_admin[T](self, caller: Caller, question: Callable[[Client], Awaitable[T]]) -> T | None:
         """Query the daemon with the caller's token. Return None for other roles, or if there is no answer."""
         if caller.has_role("admin"):
             with suppress(TotemdClientError), trio.move_on_after(REPLY_TIMEOUT_S):

@@ -6,7 +6,7 @@ ignored if delivered in another. This module does not parse the configuration ch
 
 from enum import IntEnum
 from struct import Struct
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
@@ -167,9 +167,7 @@ class Revert:
     ident: bytes
 
 
-ChangesMessage: TypeAlias = (
-    State | Record | Propose | Prepared | Rejected | Unable | Commit | Withdraw | Confirm | Revert
-)
+type ChangesMessage = State | Record | Propose | Prepared | Rejected | Unable | Commit | Withdraw | Confirm | Revert
 
 _STATE: Final = Struct("<IQQ16s16sIQQIQ16sI")
 _NUMBER: Final = Struct("<IQI")
@@ -256,7 +254,7 @@ def decode_changes(function: int, message: bytes) -> ChangesMessage:
             )
 
 
-def _decode_state(reader: "_Reader") -> State:
+def _decode_state(reader: _Reader) -> State:
     rep, seq, version, ident, digest, flags, highest, *accepted, count = reader.take(_STATE)
     if count > PROCESSOR_COUNT_MAX:
         raise BadPacket(

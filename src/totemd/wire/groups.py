@@ -10,7 +10,7 @@ packet. If `fragmented` is nonzero, the last piece continues in the sender's nex
 from collections.abc import Sequence
 from functools import lru_cache
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.record import record
@@ -31,7 +31,7 @@ PIECE_OVERHEAD: Final = 2
 PART_OVERHEAD: Final = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD
 """Bytes of header before the data, in a packet that holds a single message or fragment."""
 
-Buffer: TypeAlias = bytes | memoryview
+type Buffer = bytes | memoryview
 
 # Fields: version and type (always 0, ignored by receivers), fragmented, continuation, piece count, piece lengths.
 _PACKET: Final = tuple(Struct(f"<hhBBH{count}H") for count in range(129))

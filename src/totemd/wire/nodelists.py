@@ -72,7 +72,7 @@ class Nodelist:
     unconfirmed: bool = False
     """True until the sender knows that every configured node has the same nodelist and quorum options as it has."""
 
-    def stated(self, *, unconfirmed: bool) -> "Nodelist":
+    def stated(self, *, unconfirmed: bool) -> Nodelist:
         """Return a copy of this nodelist for sending to peers, with its `unconfirmed` flag set as given.
 
         The flag means that the sender does not know yet whether all nodes have the same nodelist and quorum options.

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from itertools import pairwise
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
@@ -303,7 +303,7 @@ class UnorderedUnicast:
     data: bytes
 
 
-Packet: TypeAlias = (
+type Packet = (
     OrfToken
     | Mcast
     | MergeDetect

@@ -37,7 +37,7 @@ def ask_server(state_dir: Path, name: str, *arguments: object) -> Any:
         raise OperatorError(
             f"cannot connect to the witness at {path}: permission denied; run this command as root"
         ) from None
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         raise OperatorError(
             f"no witness is running on this host (no server at {path}); start it with systemctl start totemd-witness, "
             "or totemctl witness serve. To see a cluster's witness from a node: totemctl cluster witness status"
@@ -59,7 +59,7 @@ def answer_command(connection: socket.socket, handlers: Mapping[str, Callable[..
             reply = [handlers[name](*arguments), ""]
         except TotemdError as error:
             reply = [None, str(error)]
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             reply = [
                 None,
                 (

@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from math import inf
-from typing import TypeAlias
 
 from totemd_chaos.file_views import Read, View, wrong_views
 from totemd_lab.judges.linearizable import Call, Do, unexplained
@@ -40,7 +39,7 @@ class Doubt:
     """A file that got the same unique content in the step before, and is never written again."""
 
 
-FileState: TypeAlias = tuple[str, int]
+type FileState = tuple[str, int]
 """The content and the last known version."""
 
 
@@ -87,7 +86,7 @@ class Freed:
     token: int
 
 
-LockState: TypeAlias = tuple[int, int]
+type LockState = tuple[int, int]
 """The holder's fencing token (0 if the lock is free), and the last token issued."""
 
 

@@ -3,9 +3,8 @@
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
 
-Committed: TypeAlias = Mapping[str, Mapping[int, str]]
+type Committed = Mapping[str, Mapping[int, str]]
 """The content of each committed write, by path and version."""
 
 

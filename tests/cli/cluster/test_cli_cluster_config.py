@@ -659,7 +659,7 @@ def test_no_usable_temporary_directory(
     assert capsys.readouterr().err == "totemctl: No usable temporary directory found\n"
 
 
-def process(daemon: FakeDaemon, *words: str) -> "subprocess.Popen[str]":
+def process(daemon: FakeDaemon, *words: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(daemon.path), *words],
         stdout=subprocess.PIPE,

@@ -150,7 +150,7 @@ def test_any_surviving_supervisor_process_kills_all_children(lonely, killed):
 def has_exited(pid):
     try:
         return Path(f"/proc/{pid}/stat").read_text().split()[2] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

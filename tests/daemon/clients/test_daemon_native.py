@@ -46,7 +46,7 @@ class Daemon(TrioNode):
             while self.node.synchronizing:
                 await trio.sleep(0.01)
 
-    async def connect(self, *, hello: bool = True) -> "Client":
+    async def connect(self, *, hello: bool = True) -> Client:
         client = Client(await trio.open_unix_socket(str(self.path)))
         if hello:
             await client.send({"hello": {"protocol": 1, "client": "test"}})

@@ -1,7 +1,5 @@
 """The host prober checks on all links whether other hosts are up."""
 
-from __future__ import annotations
-
 import select
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The knet transport's sockets, with a stub for the node's links."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Iterator

@@ -3,7 +3,6 @@
 import json
 import subprocess
 import sys
-from typing import TypeAlias
 
 import pytest
 
@@ -15,7 +14,7 @@ from totemd_lab.places import run
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 LISTEN_S = 4.0
-Findings: TypeAlias = dict[str, list[dict[str, str]]]
+type Findings = dict[str, list[dict[str, str]]]
 
 
 def examine(lab: NamespaceCluster, *nodeids: int) -> dict[int, Findings]:

@@ -7,7 +7,7 @@ Events are ordered by time. The events of one daemon process keep the order in w
 """
 
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.ids import NodeId, RingId
 from totemd.record import record
@@ -17,14 +17,14 @@ LATE_SHARE_MAX: Final = 0.05
 """The share of a healthy majority's messages that may be late ([QUAR-1])."""
 
 # Node ids are not enough, because virtual synchrony treats a restarted node as a different process.
-LifeId: TypeAlias = int
+type LifeId = int
 """The id of an incarnation (one run of a node's daemon, from start to exit), unique within a recorded history."""
 
 # The simulator uses the id of the daemon's incarnation as the pid.
-Process: TypeAlias = tuple[NodeId, int]
+type Process = tuple[NodeId, int]
 """A member of a process group, as (node id, pid)."""
 
-MessageId: TypeAlias = tuple[LifeId, int]
+type MessageId = tuple[LifeId, int]
 """The id of a test message: (id of the sending daemon's run, sequence number within that run, from 0)."""
 
 
@@ -258,7 +258,7 @@ class Measured:
     bound: int
 
 
-Event: TypeAlias = (
+type Event = (
     Started
     | Ended
     | Configured
@@ -278,7 +278,7 @@ Event: TypeAlias = (
     | Measured
 )
 
-History: TypeAlias = list[Event]
+type History = list[Event]
 
 
 @record

@@ -83,7 +83,7 @@ class Transport(Protocol):
         `unicast` is false if the packet is one receiver's copy of a multicast.
         """
 
-    def ask_witness(self, asker: "Incarnation", request: Request) -> None:
+    def ask_witness(self, asker: Incarnation, request: Request) -> None:
         """Send a request to the simulated witness."""
 
     def send_to(self, host: Host, where: str, data: bytes) -> None:
@@ -92,7 +92,7 @@ class Transport(Protocol):
     def broadcast(self, host: Host, data: bytes) -> None:
         """Send a multicast from `host`."""
 
-    def probe_host(self, asker: "Incarnation", target: NodeId, *, wants_daemon: bool) -> None:
+    def probe_host(self, asker: Incarnation, target: NodeId, *, wants_daemon: bool) -> None:
         """Test whether the host of node `target` is up, and pass any reply to the daemon `asker`.
 
         With `wants_daemon`, also test whether a daemon is listening on that host.
@@ -111,7 +111,7 @@ class Environment:
     health: HealthLog
     seals: Seals | None
     file_checker: FileChecker | None
-    new_process: Callable[["Incarnation"], Process]
+    new_process: Callable[[Incarnation], Process]
     ring_seq_margin: int
 
 

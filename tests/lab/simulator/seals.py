@@ -53,7 +53,7 @@ class Seals:
         )
         self._attacker = Attacker(seed, other_cluster.seal(b"\x00" * 90))
 
-    def maker(self, life: Daemon) -> "Maker":
+    def maker(self, life: Daemon) -> Maker:
         """Return the factory with which a simulated daemon creates its `Seal`, the object that encrypts its packets."""
         return Maker(self, life)
 

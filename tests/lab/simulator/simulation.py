@@ -8,7 +8,7 @@ import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from traceback import extract_tb
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from simulator.history import (
     Event,
@@ -154,9 +154,6 @@ class Daemon(ABC):
             self.sim.note(event)
 
 
-_D = TypeVar("_D", bound=Daemon)
-
-
-def running(daemons: Mapping[NodeId, _D]) -> list[_D]:
+def running[D: Daemon](daemons: Mapping[NodeId, D]) -> list[D]:
     """Return the daemons that have not ended, sorted by node id."""
     return [daemon for _, daemon in sorted(daemons.items()) if daemon.alive]

@@ -163,7 +163,7 @@ class FileChecker:
         self._replica_sets: dict[int, frozenset[bytes]] = {}
         """The replicas that counted towards the majority at each version."""
 
-    def current_stores(self) -> list["SimulatedStore"]:
+    def current_stores(self) -> list[SimulatedStore]:
         """Return the latest simulated totemd-files process (even if killed) of each running daemon, by node id."""
         return [store for _, store in sorted(self.stores.items()) if store.life.alive]
 
@@ -184,7 +184,7 @@ class FileChecker:
                 f"replicas disagree on which operation produced file system version {version}",
             )
 
-    def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
+    def answered(self, store: SimulatedStore, number: int, version: int, code: str) -> None:
         """Record a file replica's reply to a client, and check that an acknowledged write is replicated and on disk.
 
         `number` identifies the operation. `version` is the resulting file system version, or 0 if there is none. `code`
@@ -220,14 +220,14 @@ class FileChecker:
         self._replica_sets.setdefault(state.version, frozenset(state.copies))
         self.reads.applied(state, before)
 
-    def shows(self, store: "SimulatedStore") -> None:
+    def shows(self, store: SimulatedStore) -> None:
         """Check that what a store shows to its clients now is committed."""
         view = store.replica.reads.view
         if view.version > self.reads.newest and not self._disks_with(store, view.version):
             self.reads.not_committed(f"node {store.nodeid} shows version {view.version} before a majority has it")
         self.reads.shows(store.nodeid, view)
 
-    def _disks_with(self, store: "SimulatedStore", version: int) -> int:
+    def _disks_with(self, store: SimulatedStore, version: int) -> int:
         """Return how many replicas have `version` on disk, or 0 if they are too few to commit it."""
         # The store that announced the commit may not have applied the latest change of the replicas.
         for copies in (store.replica.state.copies, self._replica_sets.get(version, ())):
@@ -237,11 +237,11 @@ class FileChecker:
                 return len(nodes)
         return 0
 
-    def _witness_record(self, store: "SimulatedStore") -> WitnessRecord | None:
+    def _witness_record(self, store: SimulatedStore) -> WitnessRecord | None:
         server, settings = self._witness_server, store.life.node.configuration.quorum.witness
         return None if server is None or settings is None else server.records.get(settings.ident)
 
-    def _may_write_alone(self, store: "SimulatedStore") -> bool:
+    def _may_write_alone(self, store: SimulatedStore) -> bool:
         """Return whether the replica in `store` may acknowledge writes without the other node of a two-node cluster.
 
         It may if its node has the witness's tie-breaking vote, because the other node then cannot continue alone.
@@ -251,7 +251,7 @@ class FileChecker:
         reserved = record is not None and record.files_alone and record.holder == store.life.host.identity.public_key
         return reserved or store.replica.witness.view.has_vote
 
-    def check_witness(self, store: "SimulatedStore") -> None:
+    def check_witness(self, store: SimulatedStore) -> None:
         """Check that each node that could continue alone has all acknowledged file writes on its disk.
 
         A node could do so if it is eligible for the vote of the witness, the tie-breaker of a two-node cluster.
@@ -388,7 +388,7 @@ class FileChecker:
             )
         self._check_notes(stores)
 
-    def _check_notes(self, stores: list["SimulatedStore"]) -> None:
+    def _check_notes(self, stores: list[SimulatedStore]) -> None:
         if len({store.replica.notes.log for store in stores}) > 1:
             self._sim.violated("notes are everywhere", "FIL-17", "the nodes' cluster logs differ at the end of the run")
         for store in stores:
@@ -402,7 +402,7 @@ class FileChecker:
 class _LocksEndpoint:
     """Forwards the events of the CPG group `totemd.locks` to a simulated totemd-files process."""
 
-    def __init__(self, store: "SimulatedStore") -> None:
+    def __init__(self, store: SimulatedStore) -> None:
         self.push = store.push
         self.push_run = store.push_run
 
@@ -943,7 +943,7 @@ class SimulatedStore:
 
     # Queries for the simulator
 
-    def companions(self) -> list["SimulatedStore"]:
+    def companions(self) -> list[SimulatedStore]:
         """Return the totemd-files processes that must apply a write before this one reports success to its client."""
         # These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
         return [store for store in self._file_checker.current_stores() if self.replica.awaits(store._me)]

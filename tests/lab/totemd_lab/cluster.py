@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from subprocess import CompletedProcess
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from totemd_lab.places import Bridge, LabError, Place, run
 from totemd_lab.waiting import wait_until
@@ -112,10 +112,7 @@ class Node(ABC):
         return "\n    ".join([f"--- {self.name}", *lines[-count:]])
 
 
-N = TypeVar("N", bound=Node)
-
-
-class Cluster(ABC, Generic[N]):
+class Cluster[N: Node](ABC):
     """Nodes on one network. As a context manager, it removes them at the end. `totemd_lab.faults` breaks it."""
 
     nodes: list[N]
@@ -191,7 +188,7 @@ class Cluster(ABC, Generic[N]):
         )
 
 
-class WiredCluster(Cluster[N]):
+class WiredCluster[N: Node](Cluster[N]):
     """A cluster whose nodes have network stacks of their own, and a cable to one switch for each network."""
 
     bridges: list[Bridge]

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Self
 
 from totemd_lab import proc
 from totemd_lab.booted import BootedNode
-from totemd_lab.cluster import Cluster, N, Node, WiredCluster
+from totemd_lab.cluster import Cluster, Node, WiredCluster
 from totemd_lab.network import relay
 from totemd_lab.places import LabError, Machine, Namespace, Place, Process, run
 from totemd_lab.waiting import wait_until
@@ -59,7 +59,7 @@ def paused(*nodes: Node) -> Iterator[None]:
 
 
 @contextmanager
-def partitioned(cluster: Cluster[N], *groups: Iterable[N]) -> Iterator[None]:
+def partitioned[N: Node](cluster: Cluster[N], *groups: Iterable[N]) -> Iterator[None]:
     """Split the network. The nodes not listed form one more group."""
     cluster.partition(*groups)
     try:
@@ -68,18 +68,18 @@ def partitioned(cluster: Cluster[N], *groups: Iterable[N]) -> Iterator[None]:
         cluster.heal()
 
 
-def cut_off(cluster: Cluster[N], *nodes: N) -> AbstractContextManager[None]:
+def cut_off[N: Node](cluster: Cluster[N], *nodes: N) -> AbstractContextManager[None]:
     """Drop all traffic of these nodes, also between them. Their carrier stays up."""
     return partitioned(cluster, *([node] for node in nodes))
 
 
-def power_off(cluster: Cluster[N], node: N) -> None:
+def power_off[N: Node](cluster: Cluster[N], node: N) -> None:
     """Cut a node's power for good, or until it is started."""
     cluster.power_off(node)
 
 
 @contextmanager
-def powered_off(cluster: Cluster[N], node: N) -> Iterator[None]:
+def powered_off[N: Node](cluster: Cluster[N], node: N) -> Iterator[None]:
     """Cut a node's power, and start it again on exit."""
     power_off(cluster, node)
     yield
@@ -188,19 +188,19 @@ def _dropping(nodes: Iterable[Node], match: str, percent: int = 100) -> Filter:
     return Filter((node.place for node in nodes), input=f"{match} {chance}counter drop")
 
 
-def in_switch(cluster: WiredCluster[N], rules: str) -> Filter:
+def in_switch[N: Node](cluster: WiredCluster[N], rules: str) -> Filter:
     """Filter the frames that the first switch forwards. The sender gets no error, and the carrier stays up."""
     return Filter([cluster.bridge.place], "bridge", forward=rules)
 
 
-def link_cut(cluster: WiredCluster[N], one: N, other: N) -> Filter:
+def link_cut[N: Node](cluster: WiredCluster[N], one: N, other: N) -> Filter:
     """Drop all frames between two nodes at the switch. Both still reach the others."""
     ports = f"{{ {cluster.port(one)}, {cluster.port(other)} }}"
     return in_switch(cluster, f"iifname {ports} oifname {ports} counter drop")
 
 
 @contextmanager
-def unplugged(cluster: WiredCluster[N], node: N, link: int = 0) -> Iterator[None]:
+def unplugged[N: Node](cluster: WiredCluster[N], node: N, link: int = 0) -> Iterator[None]:
     """Pull one of the node's cables, so that it loses the carrier."""
     cluster.plug(node, up=False, link=link)
     try:
@@ -221,7 +221,7 @@ def mtu_changed(node: Node, mtu_bytes: int) -> Iterator[None]:
 
 
 @contextmanager
-def impaired(cluster: WiredCluster[N], node: N, impairment: relay.Impairment) -> Iterator[None]:
+def impaired[N: Node](cluster: WiredCluster[N], node: N, impairment: relay.Impairment) -> Iterator[None]:
     """Put a relay into the node's cable. Frames that are still delayed when the fault heals are lost."""
     switch, port = cluster.bridge.place, cluster.port(node)
     bridge, near, far = (f"{prefix}-{port}" for prefix in ("side", "near", "far"))
@@ -246,7 +246,7 @@ def impaired(cluster: WiredCluster[N], node: N, impairment: relay.Impairment) ->
             _ip(switch, f"link set {far} nomaster", f"link set {port} master br0", f"link delete {bridge}")
 
 
-def kill_without_notice(node: "NamespaceNode") -> None:
+def kill_without_notice(node: NamespaceNode) -> None:
     """Kill a daemon together with its crash notifier, as the kill of its cgroup does. Its host stays up."""
     for pid in proc.children(node.pid):
         os.kill(pid, signal.SIGKILL)
@@ -254,7 +254,7 @@ def kill_without_notice(node: "NamespaceNode") -> None:
 
 
 @contextmanager
-def silenced(cluster: WiredCluster[N], nodes: Iterable[N]) -> Iterator[None]:
+def silenced[N: Node](cluster: WiredCluster[N], nodes: Iterable[N]) -> Iterator[None]:
     """Make the first switch forward nothing to or from these nodes. Unlike `cut_off`, this also stops ARP."""
     ports = [cluster.port(node) for node in nodes]
     _ip(cluster.bridge.place, *(f"link set {port} nomaster" for port in ports))
@@ -265,7 +265,7 @@ def silenced(cluster: WiredCluster[N], nodes: Iterable[N]) -> Iterator[None]:
 
 
 @contextmanager
-def address_stolen(cluster: WiredCluster[N], node: N) -> Iterator[None]:
+def address_stolen[N: Node](cluster: WiredCluster[N], node: N) -> Iterator[None]:
     """Give the node's IPv4 address to a second host, which wins in all ARP caches and runs no daemon.
 
     The node still sends, and receives multicast. Unicast goes to the other host, which answers "port unreachable".

@@ -101,7 +101,7 @@ class Bridge:
         self._ip("link add br0 up type bridge mcast_snooping 0 forward_delay 0")
         self._ports = 0
 
-    def attach(self, place: "Plugged", address: str, mac: str = "") -> str:
+    def attach(self, place: Plugged, address: str, mac: str = "") -> str:
         """Give `place` an interface with `address` ("10.78.0.1/16"). Return the name of its port on the switch."""
         self._ports += 1
         port, interface, hardware = f"p{self._ports}", self._interface, mac and f"address {mac}"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from totemd_lab.cluster import N, WiredCluster
+from totemd_lab.cluster import Node, WiredCluster
 from totemd_lab.places import LabError, Place, run
 from totemd_lab.waiting import wait_until
 
@@ -89,7 +89,7 @@ class Port:
 
 
 @contextmanager
-def slow_port(cluster: WiredCluster[N], node: N, capacity: Capacity) -> Iterator[Port]:
+def slow_port[N: Node](cluster: WiredCluster[N], node: N, capacity: Capacity) -> Iterator[Port]:
     """Limit the node's port on the first switch. A port can have one limit at a time."""
     with (
         Queue(cluster.bridge.place, cluster.port(node)).limited(capacity) as inbound,

@@ -45,7 +45,7 @@ def again_when_a_real_node_aborts(test: Callable[..., None]) -> Callable[..., No
                 with waiting_is_vain_if(lambda labs=labs: any(map(lies_aborted, labs))):  # type: ignore[misc]
                     test(make_lab=make, **others)
                 return
-            except (Exception, pytest.fail.Exception):
+            except Exception, pytest.fail.Exception:
                 if attempt == ATTEMPTS or not any(map(aborted, labs)):
                     raise
             for lab in labs:

@@ -1,7 +1,5 @@
 """Histories of configuration changes over an in-memory total order: the actions and their invariants."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

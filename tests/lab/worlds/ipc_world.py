@@ -190,7 +190,7 @@ class World:
         while queue:
             self.deliver(1, queue.pop(0))
 
-    def client(self, credentials: Credentials = ROOT) -> "Client":
+    def client(self, credentials: Credentials = ROOT) -> Client:
         """Return a client that has completed the handshake."""
         client = Client(self, credentials)
         client.send(HELLO)

@@ -5,8 +5,6 @@ that order. The model decides what is delivered by members that move to the next
 correct by construction and independent of the real protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

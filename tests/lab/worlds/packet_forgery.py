@@ -1,7 +1,5 @@
 """Mutates a member's real packets into hostile ones that still pass the input checks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

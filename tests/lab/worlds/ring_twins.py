@@ -1,7 +1,5 @@
 """Differential testing: feed two identical cores the same input by different paths and compare them."""
 
-from __future__ import annotations
-
 import copy
 from collections import deque
 from enum import Enum

@@ -6,7 +6,7 @@ aborted round are sent first in the next round.
 """
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from totemd.ids import NO_RING, NodeId, RingId
 from totemd.services.base import Service, ServiceId
@@ -128,10 +128,7 @@ class Retrying(Service, Protocol):
     def retry_pending(self) -> bool: ...
 
 
-S = TypeVar("S", bound=Retrying)
-
-
-class ClusterNode(Generic[S]):
+class ClusterNode[S: Retrying]:
     """One node: its host, its service, and its progress in the current round."""
 
     def __init__(self, nodeid: NodeId, service: Callable[[FakeHost], S]) -> None:
@@ -145,7 +142,7 @@ class ClusterNode(Generic[S]):
         """The ring of the last completed round, followed by all later rings."""
 
 
-class ServiceCluster(Generic[S]):
+class ServiceCluster[S: Retrying]:
     """Nodes 1 to `size`, each at first alone and without a ring."""
 
     def __init__(self, size: int, service: Callable[[FakeHost], S]) -> None:

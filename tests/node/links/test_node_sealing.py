@@ -1,7 +1,5 @@
 """A node with encryption: packet sizes, reply addresses, keys, nodelist changes and reporting."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import asdict, replace
 from random import Random

@@ -1,7 +1,5 @@
 """Roll call: members detect broken links that the ring tolerates, before they keep a node out of the next ring."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

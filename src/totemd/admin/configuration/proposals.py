@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import fields
 from functools import partial
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from totemd.admin.background import BackgroundCall
 from totemd.admin.errors import CommandError
@@ -26,8 +26,6 @@ from totemd.managed.text import difference
 from totemd.managed.vote_warnings import about_change
 from totemd.naming import abbreviated
 from totemd.record import record
-
-T = TypeVar("T")
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
@@ -61,7 +59,7 @@ class Change:
     quorate: bool = True
     after_restart: tuple[str, ...] = ()
 
-    def extended(self, kind: Callable[..., T], **more: object) -> T:
+    def extended[T](self, kind: Callable[..., T], **more: object) -> T:
         """Return this result as a record of the subclass `kind`."""
         return kind(**{field.name: getattr(self, field.name) for field in fields(self)}, **more)
 
@@ -98,7 +96,7 @@ def warn_about(session: Session, now: ConfigurationVersion, text: str, file: str
 def _load(text: str, file: str, nodeid: int) -> tuple[Configuration | None, tuple[ConfigWarning, ...]]:
     try:
         configuration = read_configuration(file, str(nodeid), text=text)
-    except (ConfigError, MachineError):
+    except ConfigError, MachineError:
         # This host's interface may be down. If the text is invalid, the nodes will reject it and say why.
         with suppress(ConfigError):
             return None, tuple(Document(text, file).warnings)

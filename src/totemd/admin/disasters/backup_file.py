@@ -95,7 +95,7 @@ class Manifest:
                 raise InvalidDocument(f"invalid limit {name}")
         try:
             decode_any_table(bytes.fromhex(self.api_tokens))
-        except (ValueError, BadPacket):
+        except ValueError, BadPacket:
             raise InvalidDocument("invalid API tokens") from None
 
 

@@ -4,7 +4,7 @@ import socket
 import struct
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.firewall.regions import Algebra, TooComplex, box
 from totemd.firewall.ruleset import TABLE, Compiled
@@ -13,7 +13,7 @@ from totemd.firewall.verdicts import ADDRESS, CLIENT, PORT, judge
 from totemd.host import netlink
 from totemd.record import record
 
-Address: TypeAlias = IPv4Address | IPv6Address
+type Address = IPv4Address | IPv6Address
 
 HEADING: Final = "# Added by totemctl cluster restore. Delete these rules once those above admit your ssh connection."
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import lru_cache
-from typing import IO, Annotated, Any, Final, TypeAlias
+from typing import IO, Annotated, Any, Final
 
 from totemd.admin.disasters.backup import refuse_outdated, why_not_current
 from totemd.admin.errors import CommandError
@@ -44,7 +44,7 @@ _DAMAGED: Final = "this node's replica is damaged"
 
 _TYPES: Final = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": tarfile.SYMTYPE}
 
-Destination: TypeAlias = Callable[[Callable[[], str]], AbstractContextManager[IO[bytes]]]
+type Destination = Callable[[Callable[[], str]], AbstractContextManager[IO[bytes]]]
 """Opens the archive. After the writing, its argument tells why this backup should not replace an earlier one, or ""."""
 
 

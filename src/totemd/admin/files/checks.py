@@ -78,15 +78,15 @@ class Usage:
     size: int = 0
 
     @staticmethod
-    def of(entries: Iterable[Item | FileEntry]) -> "Usage":
+    def of(entries: Iterable[Item | FileEntry]) -> Usage:
         """Return the count and total size of the given files, links and directories."""
         sizes = [entry.size for entry in entries]
         return Usage(len(sizes), sum(sizes))
 
-    def __add__(self, other: "Usage") -> "Usage":
+    def __add__(self, other: Usage) -> Usage:
         return Usage(self.entries + other.entries, self.size + other.size)
 
-    def __sub__(self, other: "Usage") -> "Usage":
+    def __sub__(self, other: Usage) -> Usage:
         return Usage(self.entries - other.entries, self.size - other.size)
 
     def fits(self, status: Mapping[str, Any]) -> bool:

@@ -15,15 +15,13 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
-from typing import IO, Any, Final, TypeVar, cast
+from typing import IO, Any, Final, cast
 
 from totemd.admin.errors import CommandError
 from totemd.files.core.state import LIMITS_MAX
 from totemd.files.reserved import ROOMS
 from totemd.host.portability import anonymous_file
 from totemd.record import record
-
-T = TypeVar("T")
 
 ENTRY_OVERHEAD_BYTES: Final = 2048
 """What an archive needs for an average entry beside its content: two headers, and the padding of blocks."""
@@ -50,7 +48,7 @@ class Bounds:
     content_bytes: int
 
     @staticmethod
-    def of(limits: Mapping[str, Any]) -> "Bounds":
+    def of(limits: Mapping[str, Any]) -> Bounds:
         """Return the bounds for a store's limits. The cluster's own records have room beyond those."""
         entries = limits["entries"] + sum(room.entries for room in ROOMS)
         return Bounds(entries, limits["total_bytes"] + sum(room.bytes for room in ROOMS))
@@ -178,7 +176,7 @@ class _Unpacked:
         self._bounds.check(self._path, packed_bytes=self.tell())
         return self._decoding(self._stream.read, size)
 
-    def _decoding(self, step: Callable[[int], T], argument: int) -> T:
+    def _decoding[T](self, step: Callable[[int], T], argument: int) -> T:
         try:
             return step(argument)
         except CommandError:

@@ -23,7 +23,7 @@ def read_leniently(path: Path) -> Section:
     try:
         with path.open("rb") as opened:
             return parse(decode(opened.read(FILE_SIZE_MAX)), str(path))
-    except (OSError, ConfigError):
+    except OSError, ConfigError:
         return Section("", 0, [], [])
 
 
@@ -31,7 +31,7 @@ class NodeFiles(node_files.NodeFiles):
     """A node's files, at the paths that the command line gives."""
 
     @staticmethod
-    def of(arguments: Namespace) -> "NodeFiles":
+    def of(arguments: Namespace) -> NodeFiles:
         """Create a NodeFiles from the command-line options --config, --state-dir and --keyfile."""
         return NodeFiles(
             Path(arguments.config).absolute(),

@@ -194,7 +194,7 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
 
 
 @contextmanager
-def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
+def _undone_unless_listed(attempt: _Attempt, begun: bool) -> Iterator[None]:
     """Undo what a join attempt has written on this host if the `with` block fails.
 
     The files are kept if the cluster may already have added this host to its nodelist. Pass `begun=True` when resuming
@@ -210,7 +210,7 @@ def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
         raise
 
 
-def _join_in_time(attempt: "_Attempt", deadline: float) -> Finish:
+def _join_in_time(attempt: _Attempt, deadline: float) -> Finish:
     while True:
         try:
             return attempt.run()

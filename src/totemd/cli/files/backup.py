@@ -95,7 +95,7 @@ def _is_archive_with_entries(path: Path) -> bool:
             return any(member.name not in (".", PRIVATE) for member in archive)
     except CommandError:
         return True
-    except (tarfile.TarError, ValueError, IndexError):
+    except tarfile.TarError, ValueError, IndexError:
         return False
 
 

@@ -21,7 +21,7 @@ def parse_time(text: str) -> int:
             try:
                 # The result is the start of the given second, in local time.
                 found = time.mktime(time.strptime(words, form))
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 continue
             if found <= now:
                 return int(found * 10**9)

@@ -63,7 +63,7 @@ def _warn_of_link(files: Files, path: str) -> None:
         above = "/" + "/".join(names[:depth])
         try:
             kind = files.stat(above).kind
-        except (Refused, CannotConnect, ConnectionLost):
+        except Refused, CannotConnect, ConnectionLost:
             return
         if kind == "link":
             print(
@@ -142,7 +142,7 @@ def _readable_version(files: Files) -> int | None:
     """
     try:
         status = files.status()
-    except (CannotConnect, ConnectionLost):
+    except CannotConnect, ConnectionLost:
         return None
     return None if status["behind"] or not status["version"] else int(status["version"])
 

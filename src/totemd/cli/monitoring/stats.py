@@ -35,7 +35,7 @@ def _for_prometheus(arguments: Namespace) -> int:
     try:
         with connect(arguments) as client:
             text = metrics_text(observed(client, client.status(), arguments.socket, routine=True), client.metrics())
-    except (CannotConnect, ConnectionLost):
+    except CannotConnect, ConnectionLost:
         # Report that the daemon is down, so that monitoring does not keep using stale values.
         _put(arguments, prometheus.text(None))
         if arguments.textfile is None:

@@ -3,7 +3,7 @@
 import textwrap
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import lease_text, quorum_blocker
@@ -24,7 +24,7 @@ WIDTH: Final = 80
 """The width of the `totemctl top` display in columns, which is that of a standard terminal."""
 
 
-Line: TypeAlias = list[tuple[str, Colour]]
+type Line = list[tuple[str, Colour]]
 """One line of the `totemctl top` page, as pieces of text with their colours."""
 
 

@@ -4,7 +4,7 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
@@ -20,7 +20,7 @@ from totemd.presentation.terminal.command import connect, print_json
 RECONNECT_S: Final = 0.5
 """The interval between attempts to reconnect to the daemon."""
 
-TrackedEvent: TypeAlias = Membership | QuorumStatus | ExpectedVotes | Synchronized
+type TrackedEvent = Membership | QuorumStatus | ExpectedVotes | Synchronized
 
 _EVENT_NAMES: Final[dict[type, str]] = {
     Membership: "membership",
@@ -62,7 +62,7 @@ def _connect_again(arguments: Namespace) -> BlockingClient:
                 raise
 
 
-def _follow(client: BlockingClient, printer: "_EventPrinter") -> None:
+def _follow(client: BlockingClient, printer: _EventPrinter) -> None:
     with client.track() as tracker:
         names = names_of(client.nodes())
         quorate: bool | None = None

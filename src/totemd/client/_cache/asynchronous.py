@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from typing import Any, Protocol, Self, TypeAlias
+from typing import Any, Protocol, Self
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -27,7 +27,7 @@ class Store(Protocol):
         """Watch for changes."""
 
 
-Connect: TypeAlias = Callable[[], AbstractAsyncContextManager[Store]]
+type Connect = Callable[[], AbstractAsyncContextManager[Store]]
 """Opens a client that neither reconnects nor checks reads."""
 
 

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import anyio
 from anyio.abc import TaskStatus
@@ -24,8 +24,6 @@ from totemd.documents import InvalidDocument
 from totemd.ids import NodeId
 from totemd.limits import ELECTION_VALUE_MAX
 from totemd.ownership.rules import Terms
-
-T = TypeVar("T")
 
 GRACE_S: Final = Terms().grace_s
 STOP_S: Final = Terms().stop_s
@@ -53,7 +51,7 @@ class _BaseElection:
         self._nodeid: NodeId | None = None
         self._wait_s = wait_s
 
-    async def _once_started(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _once_started[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat `attempt` for `wait_s`, while totemd or totemd-files is not running."""
         arrival = Arrival(self._wait_s)
         while True:
@@ -251,7 +249,7 @@ class Election(_BaseElection):
 
 
 @contextmanager
-def _in_thread(manager: AbstractAsyncContextManager[T]) -> Iterator[tuple[BlockingPortal, T]]:
+def _in_thread[T](manager: AbstractAsyncContextManager[T]) -> Iterator[tuple[BlockingPortal, T]]:
     """Let blocking code use the async context manager `manager`, by running an event loop in a new thread.
 
     Yield (an anyio portal to that loop, the manager's value). The manager is cancelled when the `with` block ends.

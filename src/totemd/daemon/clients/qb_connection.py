@@ -142,7 +142,7 @@ class MemoryChannel:
         memory: SharedMemory,
         message_max: int,
         watch: Watch,
-        unannounced: dict["MemoryChannel", None],
+        unannounced: dict[MemoryChannel, None],
     ) -> None:
         """Create the channel on a client's stream socket and shared memory.
 

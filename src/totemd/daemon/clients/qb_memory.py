@@ -266,7 +266,7 @@ class ClientDirectory:
                 if owner.uid not in (0, os.geteuid()):
                     allow_user(what, owner.uid, permissions)
 
-    def __enter__(self) -> "ClientDirectory":
+    def __enter__(self) -> ClientDirectory:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -403,7 +403,7 @@ def _is_dead(pid: int) -> bool:
         os.kill(pid, 0)
     except ProcessLookupError:
         return True
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         # Anyone can create a directory whose name contains an invalid pid.
         pass
     return False

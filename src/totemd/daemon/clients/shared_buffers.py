@@ -39,7 +39,7 @@ class FileBuffers:
     def __len__(self) -> int:
         return len(self._open)
 
-    def open(self, path: bytes, size_bytes: int, owner: Credentials) -> "FileBuffer":
+    def open(self, path: bytes, size_bytes: int, owner: Credentials) -> FileBuffer:
         """Open and unlink the file that a client created as a zero-copy buffer. It must hold at least `size_bytes`."""
         name = self._name(path)
         if size_bytes > SIZE_MAX:
@@ -55,7 +55,7 @@ class FileBuffers:
         finally:
             os.close(directory)
 
-    def forget(self, buffer: "FileBuffer") -> None:
+    def forget(self, buffer: FileBuffer) -> None:
         """Unregister a libcpg client's zero-copy buffer once it is closed.
 
         The daemon keeps only a limited number of these buffers open, so this makes room for another.
@@ -70,7 +70,7 @@ class FileBuffers:
             )
         return name
 
-    def _open_in(self, directory: int, name: bytes, size_bytes: int, owner: Credentials) -> "FileBuffer":
+    def _open_in(self, directory: int, name: bytes, size_bytes: int, owner: Credentials) -> FileBuffer:
         # O_NONBLOCK keeps a FIFO from blocking the daemon.
         flags = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
@@ -37,9 +37,9 @@ RETRY_MAX_S: Final = 30.0
 WAITING_MAX: Final = 1000
 """Maximum number of queued disk writes. The same limit applies separately to queued validations of corosync.conf."""
 
-ConfigurationEffect: TypeAlias = CheckConfiguration | StoreChange | WriteConfiguration
+type ConfigurationEffect = CheckConfiguration | StoreChange | WriteConfiguration
 
-ParseText: TypeAlias = Callable[[str], Configuration | None]
+type ParseText = Callable[[str], Configuration | None]
 """The type of a function that parses the text of a corosync.conf for this node.
 
 It returns None if the node is not in the text's nodelist, and raises TotemdError or OSError on failure.

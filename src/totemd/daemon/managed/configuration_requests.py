@@ -248,7 +248,7 @@ class ConfigurationFront:
         """Return the configuration keys that `text` changes and that take effect only after a restart of the daemon."""
         try:
             parsed = await in_thread(self._parse, text, abandon_on_cancel=True, limiter=self._parsers)
-        except (TotemdError, OSError):
+        except TotemdError, OSError:
             # Every node will report the error when it validates the text.
             return []
         if parsed is None:

@@ -125,7 +125,7 @@ class JoinServer:
                     # Omit the peer's data from the warning, so that the log can collapse a flood of identical lines.
                     self._log("warning", f"disconnected a joining node at {source}: {error.reason}")
                     self._log("debug", f"disconnected a joining node at {source}: {error}")
-                except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, ssl.SSLError, OSError):
+                except trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, ssl.SSLError, OSError:
                     pass
         finally:
             self._connections.pop(connection, None)
@@ -138,7 +138,7 @@ class JoinServer:
             finally:
                 connection.sponsor.forget()
 
-    async def _run_join(self, connection: _Connection, stream: "trio.SSLStream[trio.SocketStream]") -> None:
+    async def _run_join(self, connection: _Connection, stream: trio.SSLStream[trio.SocketStream]) -> None:
         with trio.fail_after(GREETING_TIMEOUT_S):
             await stream.do_handshake()
             reader = FrameReader(stream)
@@ -159,7 +159,7 @@ class JoinServer:
             continues = await self._perform(sponsor, stream, sponsor.receive(decode(body)))
 
     async def _perform(
-        self, sponsor: Sponsor, stream: "trio.SSLStream[trio.SocketStream] | None", actions: list[SponsorAction]
+        self, sponsor: Sponsor, stream: trio.SSLStream[trio.SocketStream] | None, actions: list[SponsorAction]
     ) -> bool:
         """Perform `actions` for a host that is joining the cluster. Return False if its connection is to be closed.
 

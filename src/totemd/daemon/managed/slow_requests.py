@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
@@ -12,7 +12,7 @@ from totemd.ipc.native.cluster_requests import Answer, Done
 from totemd.managed.removal import NodeRuns
 from totemd.node import Node
 
-Work: TypeAlias = Callable[[], Awaitable[Mapping[str, object]]]
+type Work = Callable[[], Awaitable[Mapping[str, object]]]
 
 
 class Client:

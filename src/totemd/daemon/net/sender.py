@@ -2,7 +2,7 @@
 
 import socket
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from totemd.daemon.net.segments import REFUSALS, can_segment, runs, send_together
 from totemd.daemon.syscalls import send_to_many
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from totemd.knet.link import Link
     from totemd.node.links.networks import MulticastTarget
 
-Target: TypeAlias = tuple[str, int]
+type Target = tuple[str, int]
 
 
 class SendSocket:
@@ -76,7 +76,7 @@ class SendSocket:
 
 
 def send_over(
-    ways: "Iterable[Link | MulticastTarget]", datagrams: list[bytes], outlet_of: Callable[[int], SendSocket | None]
+    ways: Iterable[Link | MulticastTarget], datagrams: list[bytes], outlet_of: Callable[[int], SendSocket | None]
 ) -> None:
     """Send a copy of `datagrams` over each link in `ways` (knet, udp or udpu).
 

@@ -7,12 +7,11 @@ address and some to the new one. The token would be lost if the node listened on
 import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import TypeAlias
 
 from totemd.config.model import TransportSettings
 from totemd.daemon.net.sockets import RingSockets, open_socket
 
-Endpoint: TypeAlias = tuple[str, int]
+type Endpoint = tuple[str, int]
 
 
 class StandbySockets:

@@ -67,7 +67,7 @@ class Transport:
         self.configure(configuration)
 
     def use_envelope(
-        self, envelope: "EncryptedEnvelope", clock: Callable[[], float], networks: "Networks | None" = None
+        self, envelope: EncryptedEnvelope, clock: Callable[[], float], networks: Networks | None = None
     ) -> None:
         """Encrypt and decrypt all datagrams with `envelope`. Call this before sending or receiving anything.
 
@@ -128,7 +128,7 @@ class Transport:
         elif self._extra_links is not None:
             self._extra_links.standby.close()
 
-    def _open_extra_links(self) -> "ExtraLinks":
+    def _open_extra_links(self) -> ExtraLinks:
         if self._extra_links is None:
             from totemd.daemon.net.extra_links import ExtraLinks
 

@@ -75,7 +75,7 @@ class _Connection:
             failure = _reason(errors)
         return fault or failure
 
-    async def _authenticate(self, stream: "trio.SSLStream[trio.SocketStream]") -> FrameReader:
+    async def _authenticate(self, stream: trio.SSLStream[trio.SocketStream]) -> FrameReader:
         await stream.do_handshake()
         if not is_pinned(stream.getpeercert(binary_form=True), self.settings.fingerprint):
             raise OperatorError(

@@ -71,7 +71,7 @@ def _ask(*words: str) -> str | None:
     environment = os.environ | {"LC_ALL": "C", "LANGUAGE": "C"}
     try:
         done = subprocess.run(words, capture_output=True, timeout=TIMEOUT_S, check=True, env=environment)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     return done.stdout.decode(errors="replace")
 

@@ -68,7 +68,7 @@ def clock_is_synchronized() -> bool | None:
     buffer = ctypes.create_string_buffer(_TIMEX_BYTES)
     try:
         result = ctypes.CDLL(None, use_errno=True).adjtimex(buffer)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
     if result < 0:
         return None
@@ -92,7 +92,7 @@ def input_filters() -> list[str] | None:
         listed = subprocess.run(command, capture_output=True, timeout=NFT_TIMEOUT_S, check=True).stdout
         objects = json.loads(listed)["nftables"]
         return _dropping_chains(objects)
-    except (OSError, subprocess.SubprocessError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, subprocess.SubprocessError, ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from totemd.client.records import sees_peer
 from totemd.diagnosis.absences import is_managed
@@ -14,8 +14,6 @@ from totemd.files.core.survey_results import StoreReport
 from totemd.files.usage import DirectoryUsage, FileUsage
 from totemd.ids import NodeId
 from totemd.naming import listed, say
-
-T = TypeVar("T")
 
 SLOW_WRITE_S: Final = 1.0
 DISK_LOW_BYTES: Final = 16 * 2**20
@@ -33,7 +31,7 @@ _LACKS_DATA: Final = {
 """The reasons for read-only files that mean that replicas are absent or have lost writes."""
 
 
-def of_store(check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Finding]:
+def of_store[T](check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Finding]:
     """Wrap a health check that needs the status of totemd-files, so that it is skipped if there is no status.
 
     The result is then "unknown", or "not applicable" if totemd-files is not set up on this node.

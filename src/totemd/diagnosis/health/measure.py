@@ -133,7 +133,7 @@ def _read_outdated_disks() -> tuple[str, ...]:
 
 def _read_firewall(
     socket: str | None, nodes: tuple[Node, ...], view: View | None, timeout_s: float
-) -> "tuple[Shared | None, tuple[CutOff, ...]]":
+) -> tuple[Shared | None, tuple[CutOff, ...]]:
     with suppress(TotemdClientError), opened(files_at(socket, CLIENT_NAME, timeout_s)) as files:
         if not (shared := read_shared(files)).is_enabled:
             return shared, ()

@@ -1,6 +1,6 @@
 """The state that the health checks examine."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.client.records import HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
@@ -12,9 +12,7 @@ from totemd.ha.forecast.voters import Voters
 from totemd.ha.status import Overview, View
 from totemd.ids import NodeId
 from totemd.record import record
-
-if TYPE_CHECKING:
-    from totemd.firewall.endpoints import CutOff
+lazy from totemd.firewall.endpoints import CutOff
 
 RECENT_S: Final = 10.0
 """A report on a host that is this young counts even though a newer one is due."""
@@ -124,7 +122,7 @@ class Measured:
     """The members' reports on their hosts. None if the daemon could not be asked."""
     firewall: Shared | None = UNUSED
     """The firewall's entries in the shared files. None if they could not be read."""
-    cut_off: "tuple[CutOff, ...]" = ()
+    cut_off: tuple[CutOff, ...] = ()
     """The services and web UIs that the firewall closes to all clients."""
     outdated_disks: tuple[str, ...] = ()
     """This host's DRBD devices that are behind their peers. Read only while the shared files are read-only."""

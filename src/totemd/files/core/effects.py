@@ -1,7 +1,5 @@
 """The IO actions that the replication state machine requests. Its caller must perform them in order."""
 
-from typing import TypeAlias
-
 from totemd.files.core.entry import Entry
 from totemd.files.core.messages import Member
 from totemd.files.core.rules import FIRST_RULES
@@ -145,7 +143,7 @@ class LogMessage:
 
 
 # A `StoreReport` goes to the daemon, whose reply must be passed to `Replica.witness_replied`.
-Effect: TypeAlias = (
+type Effect = (
     Send
     | SendUnicast
     | ShareCountdowns

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from struct import Struct
 from sys import intern
-from typing import Final, TypeAlias
+from typing import Final
 from zlib import crc32
 
 from totemd.errors import BadPacket
@@ -13,7 +13,7 @@ from totemd.files.core.marked_groups import is_marked, marked_group, plain_group
 from totemd.packed import pack
 from totemd.record import record
 
-Names: TypeAlias = tuple[str, ...]
+type Names = tuple[str, ...]
 """The components of a path."""
 
 FILE: Final = 1

@@ -2,7 +2,7 @@
 changes.
 """
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.files.core.rights import ROOT_CALLER, Caller
 from totemd.files.core.steps import Step
@@ -127,4 +127,4 @@ class SetLimits:
     entries: int
 
 
-Operation: TypeAlias = Change | Acquire | Renew | Release | Withdraw | Expire | AddReplica | RemoveReplica | SetLimits
+type Operation = Change | Acquire | Renew | Release | Withdraw | Expire | AddReplica | RemoveReplica | SetLimits

@@ -37,7 +37,7 @@ def parse(data: bytes) -> dict[Names, Amount]:
             continue
         try:
             names = split(fields[3].decode())
-        except (UnicodeDecodeError, FileError):
+        except UnicodeDecodeError, FileError:
             continue
         if not obstacle(names):
             quotas[names] = Amount(int(fields[1]), int(fields[2]))

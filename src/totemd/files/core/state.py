@@ -134,7 +134,7 @@ class Stored:
     removal: Removal | None = None
     """Further removed entries, too many to be listed in `entries`, `replaced` and `previous`."""
 
-    def expanded(self) -> "Stored":
+    def expanded(self) -> Stored:
         """Return the same changes with the entries of `removal` listed like any others."""
         if self.removal is None:
             return self

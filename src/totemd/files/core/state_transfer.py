@@ -10,7 +10,7 @@ for the idents, which show removals, and last for the whole bucket ([FIL-10]).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.files.core.effects import OperationRecord
@@ -42,7 +42,7 @@ VISIT_BYTES: Final = 32
 BUFFERED_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum total size in bytes of the new operations that a replica buffers while it receives a state transfer."""
 
-Buckets: TypeAlias = Mapping[int, tuple[int, tuple[Entry, ...]]]
+type Buckets = Mapping[int, tuple[int, tuple[Entry, ...]]]
 """File entries grouped by hash, as {bucket number: (checksum, entries)}. A state transfer sends whole buckets."""
 
 

@@ -1,7 +1,5 @@
 """The file operations (steps) that make up an atomic change. Each acts on one file, directory or link."""
 
-from typing import TypeAlias
-
 from totemd.files.core.tree import Rights
 from totemd.record import record
 
@@ -89,4 +87,4 @@ class CheckLock:
     token: int
 
 
-Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights | CheckVersion | CheckLock
+type Step = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights | CheckVersion | CheckLock

@@ -13,7 +13,7 @@ class Amount(NamedTuple):
     bytes: int = 0
     entries: int = 0
 
-    def minus(self, other: "Amount") -> "Amount":
+    def minus(self, other: Amount) -> Amount:
         return Amount(self.bytes - other.bytes, self.entries - other.entries)
 
 
@@ -40,7 +40,7 @@ class Total:
         if entry.kind == FILE and is_run_record(entry.name, size) and is_root_only(entry):
             self.runs = Amount(self.runs.bytes + sign * size, self.runs.entries + sign)
 
-    def add(self, other: "Total", sign: int, *, is_roots: bool) -> None:
+    def add(self, other: Total, sign: int, *, is_roots: bool) -> None:
         self.bytes += sign * other.bytes
         self.entries += sign * other.entries
         if is_roots:

@@ -494,7 +494,7 @@ class Tree(TreeQueries):
         found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
         return [entry for _, entry in sorted(found.items()) if entry is not None]
 
-    def copy(self) -> "Tree":
+    def copy(self) -> Tree:
         """Return a tree with the same entries."""
         while self._unswept:
             self.sweep(self.slice_entries)
@@ -505,7 +505,7 @@ class Tree(TreeQueries):
         other._cached_digests, other.slice_entries = self._cached_digests.copy(), self.slice_entries
         return other
 
-    def adopt(self, other: "Tree") -> None:
+    def adopt(self, other: Tree) -> None:
         """Take over the entries of another tree, without copying them."""
         assert not any((self.touched, self._unswept, other._unswept))
         self.buckets, self.digests, self._children = other.buckets, other.digests, other._children

@@ -83,7 +83,7 @@ def process_of(thread: int) -> int:
     """Return the process id for the thread id `thread`. If the thread is not visible in /proc, return `thread`."""
     try:
         os.close(os.pidfd_open(thread))
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         # Only a main thread has a pidfd. Reading the status takes ten times as long.
         return int(_status(thread, "Tgid") or thread)
     return thread

@@ -5,7 +5,7 @@ import time
 from collections.abc import Mapping, Sequence
 from math import inf
 from threading import Lock
-from typing import Final, TypeVar
+from typing import Final
 
 from totemd.client import Files, files
 from totemd.client._files import connector
@@ -14,8 +14,6 @@ from totemd.client.requests import Request
 from totemd.files.core.errors import ERRNOS
 from totemd.files.core.mount_terms import PLAIN_WAIT_S
 from totemd.files.reserved import MOUNT_ROLE
-
-T = TypeVar("T")
 
 READ_S: Final = PLAIN_WAIT_S + 5.0
 """Timeout in seconds for a read request to the local totemd-files server, which normally replies within 1 ms."""
@@ -72,11 +70,11 @@ class StoreCalls:
         It is twice the time that the write took, kept between CONFIRMED_MIN_S and CONFIRMED_MAX_S.
         """
 
-    def ask(self, request: Request[T]) -> T:
+    def ask[T](self, request: Request[T]) -> T:
         """Send an idempotent request to totemd-files and return the reply. Retry if totemd-files is restarting."""
         return self._call_with_retries(request, READ_S)
 
-    def _call_with_retries(self, request: Request[T], timeout_s: float) -> T:
+    def _call_with_retries[T](self, request: Request[T], timeout_s: float) -> T:
         while True:
             began = time.monotonic()
             try:
@@ -174,7 +172,7 @@ class StoreCalls:
         with self._count_lock:
             self._changes -= 1
 
-    def _call(self, request: Request[T], timeout_s: float) -> T:
+    def _call[T](self, request: Request[T], timeout_s: float) -> T:
         try:
             store = self._idle.pop()
         except IndexError:

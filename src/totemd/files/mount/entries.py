@@ -48,7 +48,7 @@ class Stat:
     to: str = ""
     secret: bool = False
 
-    def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> "Stat":
+    def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> Stat:
         """Return a copy of this metadata that reflects a write to the file's content."""
         mode, owner, group = self.mode, self.owner, self.group
         return Stat(
@@ -66,11 +66,11 @@ class Stat:
             self.secret,
         )
 
-    def with_mtime(self, mtime_ns: int) -> "Stat":
+    def with_mtime(self, mtime_ns: int) -> Stat:
         """Return a copy of this metadata with the given modification time."""
         return self.with_content(self.version, self.size, mtime_ns, self.ctime_ns)
 
-    def with_rights(self, mode: int, owner: str, group: str) -> "Stat":
+    def with_rights(self, mode: int, owner: str, group: str) -> Stat:
         """Return a copy of this metadata with the given mode, owner and group."""
         version, size, mtime_ns, ctime_ns = self.version, self.size, self.mtime_ns, self.ctime_ns
         return Stat(
@@ -286,7 +286,7 @@ class Entries:
         try:
             if stamps is None or stamps.inode != self._stamps_path.stat().st_ino:
                 self._replace_cache(StampReader(self._stamps_path))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._replace_cache(None)
 
     def _replace_cache(self, stamps: StampReader | None) -> None:

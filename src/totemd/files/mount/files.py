@@ -92,7 +92,7 @@ class Draft:
 class Handle:
     """The state of one open(2) of a file on the mount. `process` and `uid` are those of the process that opened it."""
 
-    def __init__(self, file: "SharedFile", inode: Inode, flags: int, process: int, uid: int) -> None:
+    def __init__(self, file: SharedFile, inode: Inode, flags: int, process: int, uid: int) -> None:
         self.file = file
         self.inode = inode
         self.process = process

@@ -82,7 +82,7 @@ class LockFinder:
             while True:
                 try:
                     question, replies, _, _ = socket.recv_fds(self._answering, PROCESSES_MAX * _PID.size, 1)
-                except (OSError, MemoryError):
+                except OSError, MemoryError:
                     time.sleep(RETRY_S)
                     continue
                 if not question:
@@ -110,7 +110,7 @@ class LockFinder:
                     lock = _LOCK.search(_read(descriptor.path))
                     if lock and f"{int(lock[2], 16)}:{int(lock[3], 16)}" == self._device:
                         return HeldLock(int(lock[4]), int(lock[1]))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return None
         except PermissionError:
             if not self._has_warned:

@@ -83,7 +83,7 @@ class MountProbe:
                 self._store.call(Request("files_mounted", arguments, as_map), timeout_s=TELL_S)
             except Refused:
                 return False
-            except (TotemdClientError, OSError):
+            except TotemdClientError, OSError:
                 if self._store is not None:
                     self._store.close()
                 self._store = None

@@ -97,7 +97,7 @@ class Hello:
     """Whether a read without the argument `stale` is refused if the replica may be outdated."""
 
     @staticmethod
-    def parse(hello: Mapping[str, object]) -> "Hello":
+    def parse(hello: Mapping[str, object]) -> Hello:
         login = hello.get("login")
         is_name = type(login) is str and _LOGIN.fullmatch(login)
         client = str(hello.get("client"))

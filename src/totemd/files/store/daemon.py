@@ -6,7 +6,7 @@ Process group and ring events are dispatched immediately and in order. Sending t
 import select
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import msgpack
 import trio
@@ -36,8 +36,6 @@ from totemd.limits import FILES_BUFFER_BYTES
 from totemd.packed import bytes_head
 from totemd.record import record
 from totemd.releases import is_too_old
-
-T = TypeVar("T")
 
 HELLO_S: Final = 10.0
 """Timeout in seconds for the daemon's handshake reply when totemd-files connects to it."""
@@ -186,7 +184,7 @@ class Daemon:
 
     # Requests
 
-    async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
+    async def ask[T](self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
         """Send a request to totemd and return the result, retrying while totemd is busy.
 
         The optional callback `heed` is called with the result as soon as the reply is read, before any later event from
@@ -200,7 +198,7 @@ class Daemon:
                 with trio.move_on_after(READY_S):
                     await ready.wait()
 
-    async def _ask(self, request: Request[T], on_result: Callable[[T], object] | None) -> T:
+    async def _ask[T](self, request: Request[T], on_result: Callable[[T], object] | None) -> T:
         answered, found = trio.Event(), list[T | TotemdClientError]()
 
         def take(reply: Reply | None) -> None:
@@ -224,7 +222,7 @@ class Daemon:
             raise found[0]
         return found[0]
 
-    def tell(self, request: Request[T]) -> None:
+    def tell[T](self, request: Request[T]) -> None:
         """Send a request to totemd without waiting for the reply.
 
         The result is passed to the event callback. An error reply ends the connection.
@@ -239,7 +237,7 @@ class Daemon:
         if self.failure is None:
             self._request(request, take)
 
-    def _request(self, request: Request[T], take: Callable[[Reply | None], None]) -> None:
+    def _request[T](self, request: Request[T], take: Callable[[Reply | None], None]) -> None:
         ident, frame = self._protocol.request(request)
         self._pending_requests[ident] = take
         self._send(frame)

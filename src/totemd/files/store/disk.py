@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from threading import Thread
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -41,8 +41,6 @@ from totemd.host.shortage.threads import in_thread
 from totemd.host.ticks import next_tick
 from totemd.record import replace
 from totemd.wire.epochs import epoch_of
-
-T = TypeVar("T")
 
 AGAIN_S: Final = 0.5
 """The retry interval after a failed disk write."""
@@ -397,7 +395,7 @@ class Disk:
             if batch.causes is None or not self._append(batch.causes, batch.promise):
                 self._journal_refused.set()
 
-    async def ask(self, question: Callable[..., T], *arguments: object) -> T:
+    async def ask[T](self, question: Callable[..., T], *arguments: object) -> T:
         """Run a database query in a worker thread, and return the result. `question` is a `Database` method.
 
         All journaled changes are written to the database first. Raise OSError if the disk fails.
@@ -425,7 +423,7 @@ class Disk:
         finally:
             self._is_wiping = False
 
-    async def _use_database(self, work: Callable[[], T], *, essential: bool) -> T:
+    async def _use_database[T](self, work: Callable[[], T], *, essential: bool) -> T:
         self._is_database_busy = True
         try:
             return await in_thread(work, essential=essential)
@@ -643,7 +641,7 @@ def _repeat(state: State, cause: OperationRecord | EpochStart) -> Store:
     return Store(state.load_items(cause.version, items))
 
 
-def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:
+def _run_at_low_priority[T](work: Callable[..., T], *arguments: object) -> T:
     """Run `work` in a low-priority thread, and return its result."""
     # A long database load must not take the CPU from the totemd daemon, which would then forward the token late.
     done = Future[T]()

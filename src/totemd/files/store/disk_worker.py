@@ -5,12 +5,12 @@ from contextlib import suppress
 from queue import SimpleQueue
 from resource import getrusage
 from threading import Thread
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.files.store.kernel_writes import KernelWrites
 from totemd.host.portability import RUSAGE_THREAD, Wakeup
 
-Job: TypeAlias = Callable[[], int]
+type Job = Callable[[], int]
 
 BLOCKED_SUBMITS_MAX: Final = 8
 """After this many io_submit(2) calls in a row have blocked, disk writes switch to a worker thread.

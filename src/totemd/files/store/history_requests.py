@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -31,8 +31,6 @@ from totemd.files.store.requests import (
 )
 from totemd.files.store.secrets.past import SecretPaths
 from totemd.ipc.native.arguments import Argument, Arguments, Kind
-
-T = TypeVar("T")
 
 OLD_MAX: Final = 1000
 """Maximum number of older file versions that one reply to a client lists."""
@@ -149,7 +147,7 @@ class HistoryRequests(Handler):
                 )
             await trio.sleep(0.01)
 
-    async def _ask(self, question: Callable[..., T], *arguments: object) -> T:
+    async def _ask[T](self, question: Callable[..., T], *arguments: object) -> T:
         try:
             return await self._store.disk.ask(question, *arguments)
         except OSError as error:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
@@ -109,8 +109,8 @@ _TOKEN_REFUSAL: Final = (
     "ask another node, or run totemctl with --stale on this one"
 )
 
-Reply: TypeAlias = Callable[[Answer | FileError | BadRequest], None]
-Resume: TypeAlias = Callable[[Callable[[], None]], None]
+type Reply = Callable[[Answer | FileError | BadRequest], None]
+type Resume = Callable[[Callable[[], None]], None]
 
 
 class Interface(LockRequests, PastRequests, WebRequests):
@@ -172,7 +172,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
         self._store.forget_writes(self._session)
         self._store.subtrees.forget((self._caller.user, self._session))
 
-    def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
+    def answer(self, request: Request, given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
         """Validate and handle a client's request. Return the reply, or an awaitable if the request may have to wait.
 
         Raise FileError or BadRequest if the request is rejected.
@@ -232,7 +232,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
 
     def answer_at_once(
         self,
-        request: "Request",
+        request: Request,
         given: Mapping[Any, object],
         ident: int,
         reply: Reply,
@@ -436,7 +436,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
                 partial(self._add_receipt, ident),
                 self._writer,
             )
-        except (FileError, BadRequest):
+        except FileError, BadRequest:
             return False
         return True
 

@@ -215,7 +215,7 @@ class Journal:
                 offset += _round_up(_HEADER.size + size, BLOCK_BYTES)
                 try:
                     batch = batch_from(data)
-                except (ValueError, TypeError):
+                except ValueError, TypeError:
                     # The checksum rules out damage.
                     raise _too_new(path, "records of an unknown layout") from None
                 yield offset, batch

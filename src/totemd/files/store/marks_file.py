@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 from zlib import crc32
 
 import trio
@@ -22,7 +22,7 @@ SAVE_EVERY_S: Final = 2.0
 _MARK: Final = Struct(">16sQ")
 _CHECKSUM_BYTES: Final = 4
 
-MarkItems: TypeAlias = tuple[tuple[bytes, int], ...]
+type MarkItems = tuple[tuple[bytes, int], ...]
 
 
 def _with_checksum(body: bytes) -> bytes:

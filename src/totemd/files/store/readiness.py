@@ -8,7 +8,7 @@ import select
 from collections.abc import Callable
 from math import inf
 from time import clock_gettime
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
@@ -18,7 +18,7 @@ from totemd.host.portability import CLOCK_MONOTONIC_RAW
 EVENTS_MAX: Final = 64
 """Maximum number of descriptors handled per poll. If more are ready, the kernel rotates among them."""
 
-Call: TypeAlias = Callable[[], object]
+type Call = Callable[[], object]
 
 
 class Readiness:

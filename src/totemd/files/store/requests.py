@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.client.api_tokens import ApiToken
 from totemd.client.protocol import COMMAND_CLIENT
@@ -37,8 +37,8 @@ PART_ENTRIES: Final = 1000
 
 SECRET_REFUSAL: Final = "only root on a node may read this secret"
 
-Answer: TypeAlias = Mapping[str, object]
-Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
+type Answer = Mapping[str, object]
+type Later = Callable[[Callable[[], Awaitable[None]]], None]
 
 
 @record

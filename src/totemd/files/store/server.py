@@ -240,7 +240,7 @@ class Server:
             unprivileged >= CONNECTIONS_MAX or self._connections[uid] >= USER_CONNECTIONS_MAX
         )
 
-    async def _serve_requests(self, connection: "_Connection", interface: Interface, caller: Caller) -> None:
+    async def _serve_requests(self, connection: _Connection, interface: Interface, caller: Caller) -> None:
         try:
             await connection.run(interface)
         except* OSError:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from hashlib import blake2b
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -70,8 +70,6 @@ from totemd.record import replace
 from totemd.wire.epochs import REQUESTED_MAX
 from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
-
-T = TypeVar("T")
 
 AGAIN_S: Final = 0.5
 """The interval between attempts to connect to the daemon."""

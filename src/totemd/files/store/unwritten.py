@@ -199,7 +199,7 @@ class Unwritten:
             )
         )
 
-    def follow(self, later: "Unwritten") -> None:
+    def follow(self, later: Unwritten) -> None:
         """Merge `later`, a newer batch of file changes that await writing to disk, into this batch."""
         self.promise = later.promise or self.promise
         if later.version is not None:

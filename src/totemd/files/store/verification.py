@@ -64,7 +64,7 @@ def finding_from(value: bytes) -> Finding | None:
     """
     try:
         fields = msgpack.unpackb(value)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
     match fields:
         case [int(token), int(version), bytes(digest), str(problem), int(repaired)]:

@@ -4,7 +4,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.client import Files
 from totemd.client import files as file_requests
@@ -45,7 +45,7 @@ _DIRECTORIES: Final = (ROOT, DEFINITIONS, OWNERS, NODES)
 WRITES_MAX: Final = FILES_STEPS_MAX - len(_DIRECTORIES) - 1
 """The number of files that `Access.write` can change beside the policy."""
 
-Writes: TypeAlias = Mapping[str, Definition | Policy | OwnerRecord | None]
+type Writes = Mapping[str, Definition | Policy | OwnerRecord | None]
 """A set of changes to the replicated files: maps each path to its new content, or to None to delete it."""
 
 

@@ -6,7 +6,6 @@ An earlier transaction stops the services that hand a part over.
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TypeAlias
 
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin.access import Access, Writes
@@ -22,8 +21,8 @@ from totemd.ids import NodeId
 from totemd.naming import abbreviated
 from totemd.record import replace
 
-Ask: TypeAlias = Callable[[View, Sequence[Inquiry]], Answers]
-Wait: TypeAlias = Callable[[Callable[[View], str]], object]
+type Ask = Callable[[View, Sequence[Inquiry]], Answers]
+type Wait = Callable[[Callable[[View], str]], object]
 """Returns once its argument names nothing more to wait for, or raises Refused."""
 
 

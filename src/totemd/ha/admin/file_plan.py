@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import TypeAlias
 
 from totemd.client.errors import Refused
 from totemd.ha.admin import storage
@@ -35,7 +34,7 @@ from totemd.ids import NodeId
 from totemd.naming import abbreviated
 from totemd.record import record, replace
 
-Answers: TypeAlias = Mapping[str, Mapping[NodeId, Assessment]]
+type Answers = Mapping[str, Mapping[NodeId, Assessment]]
 """What the nodes have said about each service."""
 
 

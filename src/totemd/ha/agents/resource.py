@@ -97,7 +97,7 @@ class Resource(NamedTuple):
                 return outcome
         return programs.Outcome(0, "", "")
 
-    def without_validation(self) -> "Resource":
+    def without_validation(self) -> Resource:
         times_s = {key: time_s for key, time_s in self.times_s.items() if key != f"{VALIDATE}-timeout"}
         return self._replace(times_s=times_s)
 

@@ -48,7 +48,7 @@ class Probed(Enum):
     STOPPED = auto()
 
     @classmethod
-    def of(cls, status: int) -> "Probed":
+    def of(cls, status: int) -> Probed:
         if status in (0, 190):
             return cls.WORKING
         if status in (8, 9, 191):

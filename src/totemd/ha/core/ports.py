@@ -6,7 +6,7 @@ returns.
 
 from collections.abc import Callable
 from enum import Enum
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol
 
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Definition, Resources
@@ -62,7 +62,7 @@ class Power(Enum):
     UNKNOWN = "unknown"
 
 
-Answered: TypeAlias = Callable[[Power, str, float], None]
+type Answered = Callable[[Power, str, float], None]
 """Receives a fence agent's result, the error if that is UNKNOWN, and the current time."""
 
 

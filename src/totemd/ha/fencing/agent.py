@@ -74,7 +74,7 @@ class Agent:
         self.exposed: list[str] = []
         """The parameters whose secrets the agent shows in the process list, as `examine` finds."""
 
-    def is_same_device(self, other: "Agent") -> bool:
+    def is_same_device(self, other: Agent) -> bool:
         return self.name == other.name and self._values == other._values
 
     def check(self, timeout_s: float) -> None:

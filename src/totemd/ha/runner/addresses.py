@@ -67,7 +67,7 @@ class Network:
         with suppress(OSError):
             self._protocols[16] = Discovery()
 
-    def group(self, addresses: Sequence[str], interface: str, changed: Callable[[], object]) -> "AddressGroup":
+    def group(self, addresses: Sequence[str], interface: str, changed: Callable[[], object]) -> AddressGroup:
         """Return the manager for one service's addresses. Only `run` calls `changed`."""
         group = AddressGroup(self, addresses, interface, changed)
         if addresses:
@@ -150,7 +150,7 @@ class Network:
             self._wiring = Wiring(self._view.links.values())
         return self._view
 
-    def _renew(self, groups: Collection["AddressGroup"]) -> None:
+    def _renew(self, groups: Collection[AddressGroup]) -> None:
         # A renewal also creates an address, so first find out whether it is still wanted.
         if self._reconcile_at < inf:
             for group in groups:

@@ -3,14 +3,14 @@
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
 RETRY_S: Final = 1.0
 """The longest pause before what has failed is tried again."""
 
-Report: TypeAlias = Callable[[Exception], object]
+type Report = Callable[[Exception], object]
 
 
 @contextmanager

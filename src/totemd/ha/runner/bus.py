@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 from jeepney import DBusAddress, HeaderFields, MessageType, new_method_call
@@ -38,7 +38,7 @@ _UNIT_LOADS: Final = re.compile(rb"\x03\x01s\0....Unit(New|Removed)\0", re.DOTAL
 _SIGNAL: Final = MessageType.signal.value
 _SERIAL_MAX: Final = 2**32 - 1
 
-Body: TypeAlias = tuple[Any, ...]
+type Body = tuple[Any, ...]
 
 
 class Silent(OSError):

@@ -200,6 +200,6 @@ def start_time(pid: int) -> int:
     """Return when a live process started, which tells it from a later one with its pid; 0 if it has exited."""
     try:
         stat = process_stat(pid)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
     return 0 if stat.state == "Z" else stat.start_time

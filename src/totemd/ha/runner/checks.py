@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cache, lru_cache, partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 import trio
@@ -30,7 +30,6 @@ from totemd.limits import SERVICES_MAX
 if TYPE_CHECKING:
     import ssl
 
-T = TypeVar("T")
 
 OUTPUT_MAX: Final = 2000
 """How many bytes from the end of a failed command's output are logged."""
@@ -170,7 +169,7 @@ async def _request(url: str) -> str:
 
 
 @cache
-def _tls_context() -> "ssl.SSLContext":
+def _tls_context() -> ssl.SSLContext:
     import ssl
 
     # The check sends no secret, and neither a restart nor a move would repair a certificate.
@@ -200,7 +199,7 @@ async def _check_command(
     return cause, status
 
 
-async def _launch(function: Callable[[], T]) -> T:
+async def _launch[T](function: Callable[[], T]) -> T:
     """Run `function` to its end in a thread. Raise OSError if none is to be had in time."""
     async with _LAUNCHES:
         with trio.move_on_after(_THREAD_WAIT_S):

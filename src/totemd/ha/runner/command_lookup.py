@@ -35,7 +35,7 @@ async def look_up(command: str, timeout_s: float) -> int | None:
     arguments = shlex.join([command, *_programs(command)])
     try:
         status = await run_command(f"set -- {arguments}{_SCRIPT}", {}, timeout_s, bytearray())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return status if status in (0, SYNTAX_ERROR, NOT_EXECUTABLE, NOT_FOUND) else None
 

@@ -107,7 +107,7 @@ class Killer:
             try:
                 # `Thread.start` would wait for the new thread, which a lack of memory can hold up.
                 _thread.start_new_thread(self._work, ())
-            except (RuntimeError, MemoryError):
+            except RuntimeError, MemoryError:
                 return "cannot start a thread, because the host is out of tasks or memory"
             self._threads += 1
         return ""

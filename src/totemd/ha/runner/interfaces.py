@@ -111,7 +111,7 @@ class Interfaces:
             try:
                 # The kernel also knows an interface's alternative names.
                 link = self.links[socket.if_nametoindex(wanted)]
-            except (OSError, KeyError):
+            except OSError, KeyError:
                 raise Unusable(f"there is no network interface {wanted}") from None
             return link, all(own.link != link.index for own in homes)
         if not homes:

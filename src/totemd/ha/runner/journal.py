@@ -36,7 +36,7 @@ class Journal:
         read = partial(programs.run, words, TIMEOUT_S)
         try:
             outcome = await in_thread(read, abandon_on_cancel=True, limiter=self._reader)
-        except (OperatorError, OSError, MemoryError):
+        except OperatorError, OSError, MemoryError:
             return LogAnswer()
         entries = _BETWEEN_ENTRIES.split(outcome.output)
         lines = [line for entry in reversed(entries) for line in entry.splitlines()]

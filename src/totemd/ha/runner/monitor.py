@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import urlsplit
 
 import trio
@@ -35,7 +35,7 @@ HOLDUP_SHOWS_S: Final = 3 * stalls.SAMPLE_S
 FLUSH_SHOWS_S: Final = HOLDUP_SHOWS_S + stalls.SEARCH_S
 """The same for a flush, which no counter includes."""
 
-HeldUpAt: TypeAlias = Callable[[], float | None]
+type HeldUpAt = Callable[[], float | None]
 """Returns when a disk of the service last held up its IO, or None if it uses none here."""
 
 

@@ -6,7 +6,6 @@ docs/service-units.md states the rules. This module does no IO of its own.
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from enum import IntEnum
-from typing import TypeAlias
 
 from totemd.ha.core.model.conditions import Condition
 from totemd.ha.core.model.definitions import Resources
@@ -15,7 +14,7 @@ from totemd.ha.core.model.templates import Payload
 from totemd.ha.runner.units import Unit, is_manageable, template_of
 from totemd.record import record, replace
 
-Describe: TypeAlias = Callable[[str], Awaitable[Unit]]
+type Describe = Callable[[str], Awaitable[Unit]]
 
 
 class Role(IntEnum):

@@ -132,7 +132,7 @@ async def _addresses(url: str) -> list[str] | None:
     with trio.move_on_after(TRIAL_S / 2), suppress(OSError):
         try:
             found = await trio.socket.getaddrinfo((urlsplit(url).hostname or "").encode(), 0)
-        except (trio.socket.gaierror, ValueError):
+        except trio.socket.gaierror, ValueError:
             return []
         return [str(address[0]).removeprefix("::ffff:") for *_, address in found]
     return None

@@ -34,7 +34,7 @@ _SCOPE: Final = "watchdog-scope"
 _FEEDING: Final = "watchdog-feeding"
 
 
-def left_armed(sysfs: Path = Path("/sys"), run: Path = RUN) -> tuple["Watchdog", list[str]] | None:
+def left_armed(sysfs: Path = Path("/sys"), run: Path = RUN) -> tuple[Watchdog, list[str]] | None:
     """Return the watchdog that a dead runner has left armed, and the services that rely on it, if they are known."""
     with suppress(OSError, ValueError):
         if path_exists(run / _ARMED):

@@ -3,9 +3,9 @@
 import re
 import tomllib
 from collections.abc import Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
-KeyPath: TypeAlias = tuple[str, ...]
+type KeyPath = tuple[str, ...]
 
 # A string's end is optional, so that invalid TOML is also scanned in linear time.
 _TOKEN: Final = re.compile(

@@ -142,7 +142,7 @@ def _load(text: str, source: str) -> dict[str, Any]:
     except tomllib.TOMLDecodeError as error:
         number = min(error.lineno, len(lines))
         raise refusal(number, f"invalid TOML: {error.msg}{_syntax_advice(error.msg, lines[number - 1])}") from None
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         raise InvalidDocument(f"{printable(source)} has a value that is too long or nested too deeply") from None
 
 

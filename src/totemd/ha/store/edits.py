@@ -7,7 +7,7 @@ Every reader of the history sees the result, and alerts and reports pass it on: 
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.documents import InvalidDocument
 from totemd.files.core.entry import DIRECTORY, FILE, Names, split
@@ -26,7 +26,7 @@ from totemd.naming import node_name
 from totemd.ownership.migration import Manner
 from totemd.ownership.rules import OwnerRecord
 
-NodeNames: TypeAlias = Mapping[NodeId, str]
+type NodeNames = Mapping[NodeId, str]
 
 _ROOT: Final = split(ROOT)
 _DEFINITIONS: Final = split(DEFINITIONS)

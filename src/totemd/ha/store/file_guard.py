@@ -259,5 +259,5 @@ def _command(data: bytes) -> object:
     except RecursionError:
         # A runner, whose stack differs, might still parse it.
         raise FileError("invalid", "the service's definition is nested too deeply") from None
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return ""

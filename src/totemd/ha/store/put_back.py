@@ -7,7 +7,7 @@ marks new units and addresses as unchecked (OWN-44), and has new units and paylo
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.entry import DIRECTORY, FILE, Names, split
@@ -22,8 +22,6 @@ from totemd.ownership.migration import Manner
 from totemd.ownership.rules import FROZEN, OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import replace
-
-T = TypeVar("T")
 
 COMMAND_FIELDS: Final = (
     "started",
@@ -130,13 +128,13 @@ def corrections(
                 yield Put("/" + "/".join(place), content)
 
 
-def stored(tree: Tree, kind: Callable[..., T], path: str) -> T | None:
+def stored[T](tree: Tree, kind: Callable[..., T], path: str) -> T | None:
     """Return the document at a path, unless it is missing or invalid."""
     entry = tree.find(path)
     return decoded(kind, entry.data if entry else None)
 
 
-def decoded(kind: Callable[..., T], data: bytes | None) -> T | None:
+def decoded[T](kind: Callable[..., T], data: bytes | None) -> T | None:
     try:
         return decode(kind, data) if data else None
     except InvalidDocument:

@@ -109,7 +109,7 @@ class Shortages:
             os.pwrite(self._file, json.dumps([self.lock_refusal, self._failed_at]).encode().ljust(_FILE_BYTES), 0)
 
     @classmethod
-    def published_in(cls, run_dir: Path) -> "Shortages":
+    def published_in(cls, run_dir: Path) -> Shortages:
         """Return what another process has published, or no shortages."""
         found = cls()
         with suppress(OSError, ValueError, TypeError), (run_dir / _FILE).open("rb") as file:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Final, TypeAlias, TypeVar, TypeVarTuple
+from typing import Final
 
 import trio
 
@@ -22,9 +22,7 @@ RESERVED: Final = 3
 IDLE_S: Final = 10.0
 """How long any further thread waits for work."""
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
-_Inbox: TypeAlias = SimpleQueue[tuple[Callable[[], None], Callable[[], None]]]
+type _Inbox = SimpleQueue[tuple[Callable[[], None], Callable[[], None]]]
 """A thread's next job, and the function that announces its end."""
 
 
@@ -90,7 +88,7 @@ def has_idle_thread() -> bool:
     return _POOL.offers(essential=False)
 
 
-async def in_thread(
+async def in_thread[*Arguments, T](
     function: Callable[[*Arguments], T],
     *arguments: *Arguments,
     abandon_on_cancel: bool = False,
@@ -142,7 +140,9 @@ async def in_thread(
     return results.pop()
 
 
-async def retry_in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments, essential: bool = False) -> T:
+async def retry_in_thread[*Arguments, T](
+    function: Callable[[*Arguments], T], *arguments: *Arguments, essential: bool = False
+) -> T:
     """Run an idempotent function in a thread until no shortage makes it fail. A cancellation abandons it."""
     while True:
         with SHORTAGES.tolerated():

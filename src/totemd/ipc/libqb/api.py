@@ -6,7 +6,7 @@ and nothing of ring buffers, sockets or flow control.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from totemd.ipc.native.access import Level
 from totemd.ipc.native.ports import Credentials
@@ -61,7 +61,7 @@ class Front(Protocol):
 
 # A request handler may offer such a method for requests that need no response. Flow control still applies. The method
 # stops at the first request that is invalid or cannot be batched, and the caller handles that request individually.
-HandleBatch: TypeAlias = Callable[[Sequence[bytes], int], int]
+type HandleBatch = Callable[[Sequence[bytes], int], int]
 """The type of a function that serves several requests of a libqb client in one call.
 
 The function takes a list of unvalidated requests and the index to start at, and returns how many it served.

@@ -120,7 +120,7 @@ class QbSession:
         credentials: Credentials,
         channel: Channel,
         room: FlowState,
-        with_work: dict["QbSession", None],
+        with_work: dict[QbSession, None],
         *,
         level: Level = Level.FULL,
         process_name: str = "",

@@ -6,12 +6,12 @@ typed a command or wrote a client.
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from difflib import get_close_matches
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.errors import BadRequest as BadRequest
 from totemd.record import record
 
-Arguments: TypeAlias = dict[str, Any]
+type Arguments = dict[str, Any]
 """A client request's validated arguments, by name. Omitted optional arguments have their default value."""
 
 SHOWN_CHARACTERS_MAX: Final = 80

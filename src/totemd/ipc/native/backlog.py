@@ -74,7 +74,7 @@ class Backlog:
         client."""
         return self.total_bytes > self.limit_bytes
 
-    def largest(self, count: int) -> list["Account"]:
+    def largest(self, count: int) -> list[Account]:
         """Return the queue size records of the `count` clients with the most unsent output, largest first."""
         return sorted(self._waiting, key=lambda account: -account.queued_bytes)[:count]
 
@@ -85,7 +85,7 @@ class Backlog:
         cut_off = [client for at, client in self._cut_off.values() if now < at + CUT_OFF_NAMED_S]
         return [each.described() for each in behind[:NAMED_MAX]] + cut_off
 
-    def note_cut_off(self, account: "Account") -> None:
+    def note_cut_off(self, account: Account) -> None:
         """Remember a client that is being disconnected for its backlog."""
         key = account.uid, account.name
         self._cut_off.pop(key, None)
@@ -110,7 +110,7 @@ class Backlog:
                 f"({total_bytes} bytes) is over the limit"
             )
 
-    def add(self, account: "Account", size_bytes: int) -> None:
+    def add(self, account: Account, size_bytes: int) -> None:
         """Count `size_bytes` of new output for one client towards the total that waits to be sent to all clients.
 
         `account` is that client's own counter of unsent output.
@@ -119,13 +119,13 @@ class Backlog:
         self.total_bytes += size_bytes
         self._peak_bytes = max(self._peak_bytes, self.total_bytes)
 
-    def remove(self, account: "Account", size_bytes: int) -> None:
+    def remove(self, account: Account, size_bytes: int) -> None:
         """Subtract `size_bytes`, just written to the client of `account`, from the total queued output."""
         self.total_bytes -= size_bytes
         if not account.queued_bytes:
             self._waiting.pop(account, None)
 
-    def forget(self, account: "Account") -> None:
+    def forget(self, account: Account) -> None:
         """Subtract everything queued for a disconnecting client from the total queued output."""
         self._waiting.pop(account, None)
         self.total_bytes -= account.queued_bytes

@@ -48,7 +48,7 @@ class Client:
     """A connected client, to which request handlers and subscriptions send replies and events."""
 
     def __init__(
-        self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], level: Level
+        self, credentials: Credentials, backlog: Backlog, with_output: dict[Client, None], level: Level
     ) -> None:
         """Create the state of a newly connected client.
 

@@ -92,7 +92,7 @@ def _details(value: object) -> dict[str, object]:
     try:
         details = json.loads(text(_DETAILS_CHARACTERS_MAX).convert(value))
         msgpack.packb(details)
-    except (RecursionError, OverflowError):
+    except RecursionError, OverflowError:
         raise ValueError from None
     if type(details) is not dict or not is_json_compatible(details, DEPTH_MAX) or _OWN_DETAILS & details.keys():
         raise ValueError

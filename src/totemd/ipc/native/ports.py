@@ -7,7 +7,7 @@ This module also defines `Credentials`, which identifies a client process.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from totemd.errors import ServiceError
 from totemd.ids import NodeId, RingId
@@ -166,7 +166,7 @@ class NodePort(Protocol):
         """Stop pushing events to `listener`, if it is subscribed."""
 
 
-Done: TypeAlias = Callable[[Mapping[str, object] | ServiceError], None]
+type Done = Callable[[Mapping[str, object] | ServiceError], None]
 """A callback that completes a client's request. It is called once, with the reply's value or the error."""
 
 

@@ -2,7 +2,7 @@
 collected in `ipc.native.requests`."""
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.ipc.native.access import Level
 from totemd.ipc.native.arguments import Argument, Arguments
@@ -10,7 +10,7 @@ from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.record import record
 
-Handler: TypeAlias = Callable[[Services, Client, int, Arguments], object]
+type Handler = Callable[[Services, Client, int, Arguments], object]
 """A function that handles one kind of client request.
 
 It receives the node's services, the client, the request's id and the validated arguments, and returns the reply's

@@ -8,7 +8,7 @@ import base64
 import re
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
@@ -38,7 +38,7 @@ _WORD: Final = re.compile(r"[!-z|~]+")
 """The pattern of values that are safe to write into corosync.conf: printable ASCII without spaces or braces."""
 
 
-Links: TypeAlias = tuple[tuple[int, str], ...]
+type Links = tuple[tuple[int, str], ...]
 """A node's addresses as (link number, address) pairs."""
 
 

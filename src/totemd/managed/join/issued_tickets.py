@@ -104,7 +104,7 @@ class IssuedTicket:
         """The uuids of all nodes that have used the ticket."""
         return self.earlier_users if self.used_by is None else (*self.earlier_users, self.used_by)
 
-    def with_users(self, users: tuple[bytes, ...]) -> "IssuedTicket":
+    def with_users(self, users: tuple[bytes, ...]) -> IssuedTicket:
         """Return a copy of the join ticket's record, with `users` as the uuids of the nodes that have used it."""
         last = users[-1] if len(users) >= self.max_uses else None
         return replace(self, earlier_users=users[: self.max_uses - 1], used_by=last)
@@ -288,7 +288,7 @@ class Tickets:
         return json.dumps(rows, indent=1, ensure_ascii=False).encode() + b"\n"
 
     @staticmethod
-    def parse(data: bytes) -> "Tickets":
+    def parse(data: bytes) -> Tickets:
         """Parse the content of a tickets file. Raise ValueError if it is invalid."""
         tickets = Tickets()
         try:

@@ -16,7 +16,7 @@ A retry with the same ticket gets the same answers.
 This module does no IO. It defines actions that the caller performs. The member's side, in `sponsor`, uses them too.
 """
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
@@ -127,8 +127,8 @@ class Fail:
     again: bool = False
 
 
-SponsorAction: TypeAlias = Send | Propose | ReadGuards | Warn | Close
-JoinerAction: TypeAlias = Send | Probe | Store | Finish | Fail
+type SponsorAction = Send | Propose | ReadGuards | Warn | Close
+type JoinerAction = Send | Probe | Store | Finish | Fail
 
 
 class Joiner:

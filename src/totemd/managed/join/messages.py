@@ -6,7 +6,7 @@ validated here for types, sizes and ranges.
 
 from collections.abc import Callable
 from ipaddress import ip_address
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgpack
 
@@ -189,7 +189,7 @@ class WitnessLogin:
     name: str
 
 
-Message: TypeAlias = (
+type Message = (
     Hello
     | Refused
     | Prove

@@ -21,7 +21,7 @@ import hmac
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import IPv6Address, ip_address
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.record import record
@@ -49,13 +49,13 @@ PROBE_TIMEOUT_S: Final = 3.0
 
 MEMBERS_MAX: Final = 384
 
-ProbePath: TypeAlias = tuple[NodeId, int]
+type ProbePath = tuple[NodeId, int]
 """What one connectivity probe tests, as (member's node id, probe kind).
 
 The kind says which direction uses multicast: neither, the joining node's request, or the member's reply.
 """
 
-Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
+type Proofs = tuple[tuple[NodeId, int, bytes], ...]
 """The HMACs copied from the members' probe replies, as (node id, probe kind, HMAC).
 
 A joining node presents them to prove that the replies reached it.
@@ -113,7 +113,7 @@ class ProbeOrder:
     size_bytes: int
     members: tuple[Target, ...]
     link: int = 0
-    further: "tuple[ProbeOrder, ...]" = ()
+    further: tuple[ProbeOrder, ...] = ()
     """The instructions for a joining node to test its connectivity on links 1 and up, one `ProbeOrder` per link.
 
     The object that holds them describes the test on link 0.

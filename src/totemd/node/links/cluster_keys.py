@@ -39,14 +39,14 @@ class ClusterKeys:
         """Return whether this node currently accepts more than one encryption key, as it does during a key rotation."""
         return False
 
-    def needs_switch_to(self, key: "Key") -> bool:
+    def needs_switch_to(self, key: Key) -> bool:
         """Return whether packets are still encrypted with a key other than `key`."""
         return False
 
-    def accept(self, key: "Key") -> None:
+    def accept(self, key: Key) -> None:
         """Also accept packets that are encrypted with `key`."""
 
-    def switch_to(self, key: "Key") -> bool:
+    def switch_to(self, key: Key) -> bool:
         """Encrypt outgoing packets with `key` from now on.
 
         Return True if old keys are still accepted on incoming packets. Call `retire_old` to stop accepting old keys.
@@ -65,7 +65,7 @@ class ClusterKeys:
 class EncryptionKeys(ClusterKeys):
     """Reads and rotates the cluster's keys on an encrypted udp or udpu ring."""
 
-    def __init__(self, seal: "Seal") -> None:
+    def __init__(self, seal: Seal) -> None:
         self._seal = seal
 
     def secrets(self) -> list[bytes]:
@@ -81,13 +81,13 @@ class EncryptionKeys(ClusterKeys):
     def accepts_several(self) -> bool:
         return bool(self._seal.keys.accepted)
 
-    def needs_switch_to(self, key: "Key") -> bool:
+    def needs_switch_to(self, key: Key) -> bool:
         return key.ident != self._seal.sending_key()
 
-    def accept(self, key: "Key") -> None:
+    def accept(self, key: Key) -> None:
         self._seal.accept_key(key)
 
-    def switch_to(self, key: "Key") -> bool:
+    def switch_to(self, key: Key) -> bool:
         # Keep only the old keys that this node used as a member, whichever ones came with the new key.
         self._seal.set_keys(self._seal.keys.sending_with(key))
         return True

@@ -7,7 +7,7 @@ sending. It may also have timers, and send its own traffic with `SendNow`.
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol
 
 from totemd.config.model import Configuration, KnetSettings, TotemParameters
 from totemd.groups.layer import Groups
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from totemd.knet.link import Link
     from totemd.seal.verdict import Verdict
 
-Sender: TypeAlias = NodeId | str
+type Sender = NodeId | str
 """The sender of a datagram: its node id if the transport authenticates senders, otherwise the numeric source
 address."""
 
-Datagram: TypeAlias = tuple[bytes, Sender]
+type Datagram = tuple[bytes, Sender]
 """A received ring packet, with any encryption or knet framing removed, and its sender."""
 
 
@@ -43,7 +43,7 @@ class MonitoredLinks(Protocol):
         link.
         """
 
-    def links_to(self, nodeid: NodeId) -> "Collection[Link]": ...
+    def links_to(self, nodeid: NodeId) -> Collection[Link]: ...
 
     def warnings(self) -> Iterator[RingWarning]:
         """Return warnings for links that are down while another link to the same node is up."""

@@ -1,7 +1,7 @@
 """Builds the log lines, status fields and warnings that report whether the network links to other nodes are up."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from totemd.ids import NodeId
 from totemd.naming import listed, say
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     # Imported only for typing, because an unencrypted ring does not need knet.
     from totemd.knet.link import Link
 
-LinkChanged: TypeAlias = Callable[["Link", Collection["Link"]], None]
+type LinkChanged = Callable[["Link", Collection["Link"]], None]
 """Type of the callback for a link that went up or down. It receives that link, and all links to the same peer."""
 
 # The warning's nodes are this node, then the peers that the link no longer reaches.
@@ -21,7 +21,7 @@ LINK_DOWN: Final = "link down"
 
 
 def report_link_change(
-    context: NodeContext, record: LinkChanged, subsystem: str, link: "Link", links: "Collection[Link]"
+    context: NodeContext, record: LinkChanged, subsystem: str, link: Link, links: Collection[Link]
 ) -> None:
     """Report in the log and the cluster history that a link went up or down. Each change is reported only once.
 
@@ -43,7 +43,7 @@ def report_link_change(
     context.log("warning", subsystem, text)
 
 
-def link_map(number: int, address: str, link: "Link | None" = None, now: float = 0.0) -> dict[str, object]:
+def link_map(number: int, address: str, link: Link | None = None, now: float = 0.0) -> dict[str, object]:
     """Return the status of one link as a dict: up or down, latency, loss and MTU.
 
     `link` is None for the local node's own entry, which is always reported as up.
@@ -61,7 +61,7 @@ def link_map(number: int, address: str, link: "Link | None" = None, now: float =
     }
 
 
-def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[RingWarning]:
+def down_warnings(me: NodeId, ways: Iterable[Collection[Link]]) -> Iterator[RingWarning]:
     """Yield warnings about lost redundancy: a link to a node is down, but another link still reaches that node.
 
     `ways` holds this node's links, grouped by peer.

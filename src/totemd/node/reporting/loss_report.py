@@ -1,13 +1,13 @@
 """Status warnings about packet loss, attributed to a single node where possible."""
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.naming import mention, say
 from totemd.node.nodelist.report import RingWarning
 
-Way: TypeAlias = tuple[NodeId, NodeId]
+type Way = tuple[NodeId, NodeId]
 """One direction of the network path between two nodes, as (sender id, receiver id)."""
 
 # The warning lists the likely faulty node first. If it lists only two nodes, either may be at fault.

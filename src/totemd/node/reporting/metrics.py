@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from math import inf
 from operator import attrgetter
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from totemd.config.model import CmapType
 from totemd.groups.layer import Groups
@@ -23,7 +23,7 @@ from totemd.totem.ring import Ring
 FIREWALL_GATHERS: Final = 3
 """Set the statistic firewall_enabled_or_nic_failure after more than this many failures in a row to form a ring."""
 
-Value: TypeAlias = int | float | str | Mapping[str, int] | None
+type Value = int | float | str | Mapping[str, int] | None
 
 
 class MetricInputs(Protocol):

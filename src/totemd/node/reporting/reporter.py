@@ -5,7 +5,7 @@ the member with the lowest id in the largest of the previous rings records it. S
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from totemd import __version__
 from totemd.errors import refusal_sentence
@@ -53,7 +53,7 @@ WARNINGS_MAX: Final = 1000
 _LINKS: Final = "history links"
 _WARNINGS: Final = "history warnings"
 
-Note: TypeAlias = tuple[EventKind, str, Collection[NodeId], Mapping[str, object]]
+type Note = tuple[EventKind, str, Collection[NodeId], Mapping[str, object]]
 """The kind, text, nodes and details of an event."""
 
 
@@ -68,7 +68,7 @@ class Reporter:
         host: Host,
         ring: Ring,
         votequorum: VoteQuorum | None,
-        changes: "ReplicatedConfiguration | None",
+        changes: ReplicatedConfiguration | None,
         warnings: Callable[[], Iterable[RingWarning]],
         boot: str,
     ) -> None:
@@ -312,7 +312,7 @@ class Reporter:
 
     # Links
 
-    def link_changed(self, link: "Link", links: "Collection[Link]") -> None:
+    def link_changed(self, link: Link, links: Collection[Link]) -> None:
         """Schedule a cluster history entry for `link`, which has gone down or come up.
 
         `links` holds all links to the same peer, and shows whether that peer is still reachable another way.

@@ -180,14 +180,14 @@ class Parser(argparse.ArgumentParser):
             self._exit_with_help(())
         return arguments, unknown
 
-    def subcommands(self) -> "dict[str, Parser]":
+    def subcommands(self) -> dict[str, Parser]:
         """Return the parser of each subcommand. One that the caller adds is accepted, but not listed in the help."""
         for action in self._actions:
             if isinstance(action, argparse._SubParsersAction):
                 return action.choices
         return {}
 
-    def find(self, words: Sequence[str]) -> "Parser | None":
+    def find(self, words: Sequence[str]) -> Parser | None:
         """Return the parser of the subcommand that `words` name."""
         if not words:
             return self
@@ -413,7 +413,7 @@ def add_file_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_stale(parser: "argparse._ActionsContainer") -> None:
+def add_stale(parser: argparse._ActionsContainer) -> None:
     """Add --stale to a command that shows or saves shared files."""
     parser.add_argument(
         "--stale", action="store_true", help="without quorum, use this node's data, which may be outdated, and warn"

@@ -104,7 +104,7 @@ class Once(ExitStack):
             self._finish(status, None)
         return status
 
-    def _open(self, ident: str, **options: Any) -> "Task":
+    def _open(self, ident: str, **options: Any) -> Task:
         # Imported here, so that commands that only read start quickly.
         from totemd.admin.tasks import Task
         from totemd.client import blocking
@@ -112,7 +112,7 @@ class Once(ExitStack):
         socket = None if self._socket_is_store else self._arguments.socket
         return Task(self.enter_context(blocking.connect(socket, name="totemctl", **options)), ident)
 
-    def _own(self, task: "Task") -> None:
+    def _own(self, task: Task) -> None:
         self._task = task
         self.enter_context(task.acting())
         self.enter_context(redirect_stdout(self._output))

@@ -3,7 +3,7 @@
 from argparse import Namespace
 from typing import Any
 
-from totemd.admin.operation import Operation, R
+from totemd.admin.operation import Operation
 from totemd.admin.session import Session
 from totemd.errors import printable_lines
 from totemd.presentation.render import jsonable
@@ -35,7 +35,7 @@ def print_outcome(arguments: Namespace, session: Session, result: object, text: 
     return EXIT_OK
 
 
-def call(operation: Operation[..., R], session: Session, arguments: Namespace, **further: object) -> R:
+def call[R](operation: Operation[..., R], session: Session, arguments: Namespace, **further: object) -> R:
     """Call an operation. Each of its arguments comes from `further`, or else from the option of the same name."""
     values = vars(arguments) | further
     return operation(session, **{each.name: values[each.name] for each in operation.arguments if each.name in values})

@@ -56,6 +56,6 @@ def hide_argument(secret: str) -> None:
             if word and at >= 0:
                 memory.seek(addresses.start + at)
                 memory.write(b"*" * len(word))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # /proc is missing or access is denied, so the argument stays visible.
         return

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
@@ -34,7 +34,7 @@ class Outcome:
     """Whether the failure is transient, so that the caller should retry shortly."""
 
 
-OutcomeDone: TypeAlias = Callable[[Outcome], None]
+type OutcomeDone = Callable[[Outcome], None]
 
 
 class Environment(Protocol):

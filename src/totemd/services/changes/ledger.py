@@ -84,7 +84,7 @@ class Ledger:
         """The corosync.conf version that this node runs with: `current`, or `previous` after an automatic rollback."""
         return self.previous if self.reverted and self.previous is not None else self.current
 
-    def committed(self, change: Change) -> "Ledger":
+    def committed(self, change: Change) -> Ledger:
         """Return a new record of this node's corosync.conf versions, in which `change` is the latest committed version.
 
         The version that was in use until now is kept as `previous`, for a possible rollback.
@@ -93,7 +93,7 @@ class Ledger:
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
-    def without_own_vote(self) -> "Ledger":
+    def without_own_vote(self) -> Ledger:
         """Return a copy of this node's configuration records that is suitable for sending to another node.
 
         The copy omits `accepted`, this node's answer in an unfinished two-phase commit. The receiver would mistake that
@@ -125,7 +125,7 @@ class Ledger:
         return data
 
     @staticmethod
-    def decode(data: bytes) -> "Ledger":
+    def decode(data: bytes) -> Ledger:
         """Parse the output of `Ledger.encode`. Raise BadPacket if `data` is invalid."""
         size_max = 3 * CHANGE_SIZE_MAX + 64 * 1024
         if len(data) > size_max:
@@ -303,7 +303,7 @@ def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
 def _unpacked(data: bytes) -> Any:
     try:
         return msgpack.unpackb(data, max_array_len=PROCESSOR_COUNT_MAX, max_map_len=0)
-    except (ValueError, TypeError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
+    except ValueError, TypeError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException:
         raise _bad("invalid msgpack") from None
 
 

@@ -10,7 +10,7 @@ Writes reach the disk in the order in which they were requested. There are two w
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from itertools import count
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket
@@ -37,7 +37,7 @@ REASONS_KEPT_MAX: Final = 16
 REASON_KEPT_MAX: Final = 256
 PENDING_PARSES_MAX: Final = 64
 
-ParseResult: TypeAlias = Configuration | str | None
+type ParseResult = Configuration | str | None
 """The result of parsing a corosync.conf: the configuration, an error message, or None if it does not list this node."""
 
 

@@ -5,7 +5,6 @@ whole batch at once.
 """
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
@@ -68,7 +67,7 @@ class CpgRun:
 
 
 # A listener without this method gets the messages one at a time.
-TakeRun: TypeAlias = Callable[[CpgRun], None]
+type TakeRun = Callable[[CpgRun], None]
 """The type of `push_run`, an optional method with which a cpg listener takes a whole batch ("run") of messages.
 
 The method must not call back into the cpg service.

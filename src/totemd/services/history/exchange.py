@@ -8,7 +8,7 @@ then multicasts the missing events in chunks. After that, every node multicasts 
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from itertools import pairwise, takewhile
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 import msgpack
 
@@ -36,7 +36,7 @@ _STATE_TIMER: Final = "patience"
 _INVALID_MESSAGE: Final = "bad message about the history"
 """The drop reason under which malformed history messages are counted. Released as a label, so do not reword it."""
 
-LatestNumbers: TypeAlias = dict[NodeId, int]
+type LatestNumbers = dict[NodeId, int]
 """A map from node id to the sequence number of the latest history event known from that node."""
 
 

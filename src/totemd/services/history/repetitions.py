@@ -5,7 +5,7 @@ recorded.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.services.base import Host
 
@@ -20,7 +20,7 @@ KNOWN_MAX: Final = 256
 
 _TIMER: Final = "repetitions"
 
-Note: TypeAlias = Callable[[int], None]
+type Note = Callable[[int], None]
 """The type of a callback that writes a recurring event, such as a link failure, to the cluster's event log.
 
 Rate limiting may merge several occurrences into one log entry. The argument says how many the entry stands for.

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import astuple
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgpack
 
@@ -18,7 +18,7 @@ REPLY_FUNCTION: Final = 1
 WORD_MAX: Final = 64
 TEXT_MAX: Final = 1000
 
-Ident: TypeAlias = tuple[int, int]
+type Ident = tuple[int, int]
 """The sequence number of the ring in which a question was asked, and the asker's count of its questions."""
 
 

@@ -5,7 +5,7 @@ A question runs at most once on each node, and only if that node has been in the
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.errors import Code, ServiceError, printable
 from totemd.ids import NodeId
@@ -21,8 +21,8 @@ OPEN_MAX: Final = 64
 """The open questions of one topic that a node asks, and those that it answers."""
 UNSENT_BYTES_MAX: Final = 4 * 1024 * 1024
 
-Answers: TypeAlias = dict[NodeId, Answer]
-Done: TypeAlias = Callable[[Answers], None]
+type Answers = dict[NodeId, Answer]
+type Done = Callable[[Answers], None]
 
 
 class Question:

@@ -219,7 +219,7 @@ class Electorate:
         # it.
         return max(self.own.device_votes, self.voters.device_votes)
 
-    def with_device_votes(self, votes: int) -> "Electorate":
+    def with_device_votes(self, votes: int) -> Electorate:
         """Return a copy of the quorum state in which the quorum device has `votes` votes on every node."""
         voters = Voters(replace(voter, device_votes=votes) for voter in self.voters)
         return replace(self, voters=voters, device_vote=votes)
@@ -228,7 +228,7 @@ class Electorate:
         """Return the vote records of the current members, sorted by node id."""
         return self.voters.present
 
-    def with_voter(self, changed: Voter) -> "Electorate":
+    def with_voter(self, changed: Voter) -> Electorate:
         """Return a copy of the quorum state in which one node's vote record, `changed`, is added or replaced."""
         known = self.voter(changed.nodeid)
         if known == changed:
@@ -245,7 +245,7 @@ class Electorate:
         voters = sorted([*others, changed], key=lambda voter: voter.nodeid)
         return replace(self, voters=Voters(voters))
 
-    def with_own(self, *, votes: int | None = None, expected_votes: int | None = None) -> "Electorate":
+    def with_own(self, *, votes: int | None = None, expected_votes: int | None = None) -> Electorate:
         """Return a copy with this node's votes or expected votes changed."""
         own = self.own
         if votes is not None:
@@ -254,7 +254,7 @@ class Electorate:
             own = replace(own, expected_votes=expected_votes)
         return self.with_voter(own)
 
-    def with_own_flags(self, *, set_: int = 0, clear: int = 0) -> "Electorate":
+    def with_own_flags(self, *, set_: int = 0, clear: int = 0) -> Electorate:
         """Return a copy of the quorum state with the bits `set_` set and the bits `clear` cleared in this node's
         flags.
         """

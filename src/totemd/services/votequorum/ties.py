@@ -33,7 +33,7 @@ class Rule:
     voters: tuple[NodeId, ...] = ()
     """The only nodes that count, with one vote each, after last_man_standing has given up the rest. Empty: all."""
 
-    def says_the_same(self, other: "Rule") -> bool:
+    def says_the_same(self, other: Rule) -> bool:
         return (self.breaker, self.voters) == (other.breaker, other.voters)
 
     def is_met(self, present: Collection[NodeId], votes: int, all_votes: int) -> bool:

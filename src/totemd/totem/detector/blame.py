@@ -4,13 +4,13 @@ The choice is a pure function of the measurements, so all nodes with the same me
 """
 
 from collections.abc import Collection, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.wire.heartbeat import Condition
 
-Cut: TypeAlias = tuple[NodeId, NodeId]
+type Cut = tuple[NodeId, NodeId]
 """A one-way network path, as (sender id, receiver id). Despite the name, the path need not be broken."""
 
 # Used to decide which end of a faulty link to exclude. Scores reflect packet loss or delay; 1 means unusable.

@@ -94,6 +94,6 @@ async def _read_body(request: Request, bytes_max: int) -> bytes:
                 body += piece
                 if len(body) > bytes_max:
                     raise Refused("too_big", f"the request body is too large: the limit is {bytes_max} bytes")
-    except (trio.TooSlowError, ClientDisconnect):
+    except trio.TooSlowError, ClientDisconnect:
         raise Refused("bad_request", f"the request body did not arrive within {limits.BODY_TIMEOUT_S:g} s") from None
     return bytes(body)

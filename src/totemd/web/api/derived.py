@@ -7,7 +7,7 @@ from dataclasses import MISSING, fields, is_dataclass
 from functools import partial, reduce
 from operator import or_
 from types import NoneType, UnionType
-from typing import Annotated, Any, Concatenate, ParamSpec, TypeVar, get_args, get_type_hints
+from typing import Annotated, Any, Concatenate, get_args, get_type_hints
 
 import msgspec
 import trio
@@ -23,13 +23,10 @@ from totemd.web.api import limits
 from totemd.web.api.operation import HEADER_PARAMETERS, Body, Call, NodeNumber, Operation
 from totemd.web.http.conditions import Conditions
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 _threads: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("operation threads")
 
 
-async def perform(
+async def perform[**P, R](
     call: Call, operation: Callable[Concatenate[Session, P], R], /, *args: P.args, **kwargs: P.kwargs
 ) -> tuple[R, list[str]]:
     """Run an operation in a thread, with the rights of the caller's API token. Return its result and its warnings."""

@@ -13,7 +13,7 @@ from hypercorn.trio.tcp_server import TCPServer
 RESPONSE_S: Final = 1.0
 """How long a change counts as unanswered while its response is being sent to a client that does not read."""
 
-CONNECTIONS: Final[dict[int, "Connection"]] = {}
+CONNECTIONS: Final[dict[int, Connection]] = {}
 """This process's open connections, by file descriptor."""
 
 

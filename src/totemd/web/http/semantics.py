@@ -34,7 +34,7 @@ class Semantics:
         self._checks_changes = checks_changes
 
     @classmethod
-    def around(cls, app: Starlette) -> "Semantics":
+    def around(cls, app: Starlette) -> Semantics:
         """Wrap the routes of a Starlette application."""
         return cls(app, lambda scope: any(route.matches(scope)[0] is Match.FULL for route in app.routes))
 

@@ -5,7 +5,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
@@ -16,7 +16,7 @@ BACKLOG: Final = 100
 
 _TLS_HANDSHAKE: Final = b"\x16"
 
-Handler: TypeAlias = Callable[[Any], Awaitable[None]]
+type Handler = Callable[[Any], Awaitable[None]]
 
 
 class Listener:

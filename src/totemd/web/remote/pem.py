@@ -112,7 +112,7 @@ def _parse(files: Mapping[Path, bytes]) -> tuple[PrivateKeyTypes, list[x509.Cert
                     keys.append(serialization.load_der_private_key(_der(body), None))
                 elif label in ("CERTIFICATE", "X509 CERTIFICATE"):
                     certificates.append(_certificate(_der(body)))
-            except (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+            except ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion:
                 raise CommandError(f"the block {label} in {path} is damaged, or of an unsupported type") from None
     where = " and ".join(map(str, files))
     if not certificates:
@@ -145,7 +145,7 @@ def _der(body: str) -> bytes:
 def _hosts_of(certificate: x509.Certificate) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return []
     addresses = names.get_values_for_type(x509.IPAddress)
     return [*(name.lower() for name in names.get_values_for_type(x509.DNSName)), *map(str, addresses)]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Generator
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Final, TypeAlias
+from typing import Final
 
 from simulator.cluster import Cluster
 from simulator.incarnation import Incarnation
@@ -27,8 +27,8 @@ PATIENCE_S: Final = 40.0
 """How long the administrator keeps trying an ordinary command."""
 RETRY_S: Final = 0.25
 
-Command: TypeAlias = Generator[None, None, object]
-Compose: TypeAlias = Callable[[Incarnation], str | None]
+type Command = Generator[None, None, object]
+type Compose = Callable[[Incarnation], str | None]
 """Returns the next text to propose on a node, or None if nothing is left to do. OperatorError ends the command."""
 
 

@@ -1,13 +1,12 @@
 """The `Checker` type, which describes one protocol guarantee and how to find its violations in a recorded history."""
 
 from collections.abc import Callable, Iterator
-from typing import TypeAlias
 
 from simulator.checkers.chronicle import IndexedHistory
 from simulator.history import Limits
 from totemd.record import record
 
-Finding: TypeAlias = tuple[str, float]
+type Finding = tuple[str, float]
 """A violation of a protocol guarantee in a simulation, as (description, simulated time at which it showed)."""
 
 

@@ -72,7 +72,7 @@ class Piece:
     parted: set[Process] = field(default_factory=set)
     """The processes, on any node, that left the test's CPG group at some time during this ring."""
 
-    def heard_from(self, other: "Piece") -> int | None:
+    def heard_from(self, other: Piece) -> int | None:
         """Return the index in this client's received messages from which a second client was also in the CPG group.
 
         `other` is the record of the second client's stay in the group. Return None if the index is unknown.
@@ -92,7 +92,7 @@ class Piece:
 class Span:
     """The events that one daemon process recorded while it was in one ring."""
 
-    story: "IncarnationLog"
+    story: IncarnationLog
     index: int
     """The position of this ring in the daemon's chronological list of rings."""
     configured: Configured | None

@@ -2,7 +2,6 @@
 
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import TypeAlias
 
 from simulator.checkers.checker import Finding
 from simulator.checkers.chronicle import IncarnationLog, IndexedHistory, Span
@@ -10,9 +9,9 @@ from simulator.history import Configured, Delivered, Departing, GroupChanged, Li
 from totemd.ids import NodeId, RingId
 from totemd.totem.api import MembershipKind
 
-View: TypeAlias = frozenset[Process]
+type View = frozenset[Process]
 
-_Point: TypeAlias = MessageId | str
+type _Point = MessageId | str
 """An event at which the nodes' CPG member lists are compared.
 
 It is the delivery of a message, the end of service synchronization, or the start of the next ring.

@@ -174,7 +174,7 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
             yield text, event.time
 
 
-def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
+def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], _Connectivity]]:
     """Yield the membership changes in a test run that only a link fault could have caused.
 
     Each item is (ring installation event, previous members, state of the links). Changes within PAST_S seconds after a

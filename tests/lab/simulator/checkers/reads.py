@@ -1,7 +1,7 @@
 """Checks every read and event of the shared files against what the replicas have applied and acknowledged."""
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.files.core.entry import ROOT
 from totemd.files.core.locks import Lock
@@ -13,7 +13,7 @@ from totemd.wire.epochs import epoch_of
 LEASED_PREFIX: Final = b"lease "
 """Simulated clients write this and the token into a leased file."""
 
-Listing: TypeAlias = Mapping[str, int]
+type Listing = Mapping[str, int]
 """The version of each path, and the token of each lock."""
 
 

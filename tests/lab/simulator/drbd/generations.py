@@ -14,12 +14,12 @@ class Generations(NamedTuple):
     previous: int = 0
     oldest: int = 0
 
-    def with_bitmap(self, bitmap: int) -> "Generations":
+    def with_bitmap(self, bitmap: int) -> Generations:
         """Replace the bitmap's generation, and move the old one into the history."""
         history = (self.bitmap, self.previous) if self.bitmap else self[2:]
         return Generations(self.current, bitmap, *history)
 
-    def corrected(self, peer: "Generations") -> "Generations":
+    def corrected(self, peer: Generations) -> Generations:
         """Return the identifiers of a sync source, once it learns that a resync's first or last packet was lost."""
         if self.bitmap and peer == self.with_bitmap(0):
             return peer
@@ -27,7 +27,7 @@ class Generations(NamedTuple):
             return Generations(self.current, self.previous, self.oldest, self.oldest)
         return self
 
-    def compare(self, peer: "Generations") -> int:
+    def compare(self, peer: Generations) -> int:
         """Return 1 if this disk is newer, -1 if it is older, 0 if the generation is the same, or SPLIT_BRAIN."""
         if self.current == peer.current:
             return bool(self.bitmap) - bool(peer.bitmap)

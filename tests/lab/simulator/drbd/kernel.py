@@ -42,7 +42,7 @@ class State(NamedTuple):
     def has_data(self) -> bool:
         return Disk.UpToDate in (self.disk, self.peer_disk)
 
-    def changed(self, **changes: Any) -> "State":
+    def changed(self, **changes: Any) -> State:
         """Return the state with `changes` and what they imply (sanitize_state)."""
         link, disk, peer_disk, primary, peer_primary = self._replace(**changes)
         if link < Link.Connected:
@@ -66,7 +66,7 @@ _OUT_OF_REACH = (Disk.Diskless, Disk.Outdated, Disk.DUnknown)
 class Kernel:
     """One host's driver and disk. A set of writes is an integer with one bit for each write."""
 
-    peer: "Kernel"
+    peer: Kernel
 
     def __init__(self, number: int) -> None:
         self.number = number

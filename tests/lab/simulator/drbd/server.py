@@ -5,15 +5,15 @@ A process is a generator that yields how long it sleeps. Anything can happen bet
 
 from collections.abc import Callable, Generator
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from simulator.drbd.kernel import Disk, Kernel, Link, State
 from simulator.drbd.site import Machine, Site
 from totemd.ha.core.local.stalls import Verdict
 from totemd.ha.storage.drbd import core, repairs
 
-Process: TypeAlias = Generator[float, None, Any]
-Rule: TypeAlias = Callable[[core.Record | None, core.Look], core.Record | None]
+type Process = Generator[float, None, Any]
+type Rule = Callable[[core.Record | None, core.Look], core.Record | None]
 
 # As in `ha.storage.drbd`, whose IO the simulator does not import.
 POLL_S: Final = 1.0

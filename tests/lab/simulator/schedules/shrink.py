@@ -6,11 +6,10 @@ actions. It also tries removing whole nodes, network faults and configuration op
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TypeAlias
 
 from simulator.schedules.schedule import LINK_VERBS, Action, NetworkPath, Schedule
 
-Fails: TypeAlias = Callable[[Schedule], bool]
+type Fails = Callable[[Schedule], bool]
 """A function that runs a schedule and returns whether it still causes the violation being investigated."""
 
 RUNS_MAX = 400

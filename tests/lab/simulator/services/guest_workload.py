@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Generator
 from math import inf
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from simulator.services.guests import Guests, GuestUnit, Note, Qemu
 from simulator.services.systemd import CHECK_S, JOB_S, SimulatedWorkload, Systemd
@@ -15,8 +15,7 @@ from totemd.ownership.migration import Phase, Progress, Transfer
 from totemd.ownership.states import State
 from totemd.record import replace
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[float, None, T]
+type Steps[T] = Generator[float, None, T]
 """A command on a host, which yields the time until its next step. It may be killed between any two."""
 
 COPY_S: Final = 0.3, 2.0

@@ -59,7 +59,7 @@ class GuestUnit:
         self.qemu: Qemu | None = None
         self.run = 0
         self.commitment = Commitment.NONE
-        self.command: Generator[float, None, None] | None = None
+        self.command: Generator[float] | None = None
         self.is_migrating = False
 
 
@@ -82,7 +82,7 @@ class Guests:
         self._files = files
         self._snapshot: Snapshot | None = None
 
-    def machine(self, name: str) -> "Machine":
+    def machine(self, name: str) -> Machine:
         if name not in self.machines:
             self.machines[name] = Machine(self, name)
         return self.machines[name]

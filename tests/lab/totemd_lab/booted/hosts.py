@@ -5,7 +5,7 @@ import re
 import subprocess
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from totemd_lab import cluster
 from totemd_lab.cluster import Node, View
@@ -76,10 +76,7 @@ class Host(Node):
             raise LabError(f"{unit} does not start:\n{self.journal()}")
 
 
-H = TypeVar("H", bound=Host)
-
-
-class HostCluster(cluster.WiredCluster[H]):
+class HostCluster[H: Host](cluster.WiredCluster[H]):
     """Hosts on one switch."""
 
     _sides = 0

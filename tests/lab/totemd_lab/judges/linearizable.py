@@ -11,9 +11,7 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
-from typing import Any, Generic, TypeAlias, TypeVar
-
-State = TypeVar("State", bound=Hashable)
+from typing import Any
 
 
 @dataclass(frozen=True)
@@ -25,11 +23,11 @@ class Call:
     action: Any
 
 
-Do: TypeAlias = Callable[[State, Any], State | None]
+type Do[State: Hashable] = Callable[[State, Any], State | None]
 """Returns the state after an action, or None if the action's result is impossible in the given state."""
 
 
-def unexplained(calls: Collection[Call], first: State, do: Do[State]) -> Call | None:
+def unexplained[State: Hashable](calls: Collection[Call], first: State, do: Do[State]) -> Call | None:
     """Return the first call that cannot be linearized, or None. `first` is the initial state."""
     by_bit = {1 << number: call for number, call in enumerate(calls)}
     moments = [(call.began, False, bit) for bit, call in by_bit.items()]
@@ -49,7 +47,7 @@ def unexplained(calls: Collection[Call], first: State, do: Do[State]) -> Call | 
     return None
 
 
-def _ways_with(
+def _ways_with[State: Hashable](
     wanted: int, ways: list[tuple[State, int]], waiting: Mapping[int, Call], do: Do[State], unanswered: int
 ) -> list[tuple[State, int]]:
     """Return all candidates in which the call `wanted` has taken effect by now."""
@@ -68,7 +66,7 @@ def _ways_with(
     return found
 
 
-class _Choice(Generic[State]):
+class _Choice[State: Hashable]:
     """The candidates to explore, without dominated ones.
 
     A candidate is dominated if another reaches the same state with a subset of its unanswered calls, which may take

@@ -153,7 +153,7 @@ class Life:
         self._selector = selectors.DefaultSelector()
         connection.setblocking(False)
 
-    def run(self, switch: "Switch") -> None:
+    def run(self, switch: Switch) -> None:
         """Send and record until the connection ends; raises TotemdClientError or OSError then."""
         self._selector.register(self._connection, selectors.EVENT_READ)
         while not switch.ended:
@@ -177,7 +177,7 @@ class Life:
         while (incoming := self._protocol.take()) is not None:
             self._take(incoming)
 
-    def _patience_s(self, switch: "Switch") -> float:
+    def _patience_s(self, switch: Switch) -> float:
         now = time.monotonic()
         if not self._join and self._rejoin_at:
             return max(0.0, self._rejoin_at - now)
@@ -185,7 +185,7 @@ class Life:
             return min(max(0.0, self._sender.due - now), 0.2)
         return 0.2
 
-    def _send_what_is_due(self, switch: "Switch") -> None:
+    def _send_what_is_due(self, switch: Switch) -> None:
         now = time.monotonic()
         sender = self._sender
         if not self._join and self._rejoin_at and now >= self._rejoin_at:

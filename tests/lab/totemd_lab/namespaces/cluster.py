@@ -4,7 +4,7 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from totemd_lab import faults
 from totemd_lab.cluster import View, WiredCluster
@@ -12,8 +12,6 @@ from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.namespaces.managed import enrol, write_managed
 from totemd_lab.namespaces.nodes import CorosyncNode, NamespaceNode, TotemdNode
 from totemd_lab.places import Bridge, Namespace
-
-T = TypeVar("T")
 
 STAGGER_S = 0.3
 """Delay between node starts in a ring with corosync.
@@ -121,7 +119,7 @@ class NamespaceCluster(WiredCluster[NamespaceNode]):
         chosen = sorted(self.running() if nodes is None else nodes, key=lambda node: node.kind == "C")
         return super().wait_formed(chosen, timeout_s, quorate=quorate)
 
-    def hold(self, fault: AbstractContextManager[T]) -> T:
+    def hold[T](self, fault: AbstractContextManager[T]) -> T:
         """Enter a context that lasts until the cluster is closed."""
         return self._opened.enter_context(fault)
 

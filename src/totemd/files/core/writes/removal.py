@@ -31,7 +31,7 @@ class Listing:
         elif entry.kind == LINK:
             self.links += sign
 
-    def copy(self) -> "Listing":
+    def copy(self) -> Listing:
         other = Listing()
         other.entries, other.digest, other.bytes = self.entries.copy(), self.digest, self.bytes
         other.directories, other.links = self.directories, self.links

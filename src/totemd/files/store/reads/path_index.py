@@ -1,11 +1,7 @@
 """Finds the watches that a change of a path can concern, without visiting the others."""
 
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
-
-
-class PathIndex(Generic[T]):
+class PathIndex[T]:
     """A tree of names with values at its nodes."""
 
     __slots__ = ("_below", "values")
@@ -34,7 +30,7 @@ class PathIndex(Generic[T]):
             if not node.values and not node._below:
                 del way[-1]._below[name]
 
-    def near(self, path: tuple[str, ...]) -> "list[PathIndex[T]]":
+    def near(self, path: tuple[str, ...]) -> list[PathIndex[T]]:
         """Return the nodes that have values and are above, at or below `path`."""
         found, node = [], self
         for name in path:

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, Entry
 from totemd.files.core.errors import FileError
@@ -21,10 +21,10 @@ IDLE_S: Final = 30.0
 USER_READS_MAX: Final = 1000
 USER_BYTES_MAX: Final = 256 * 1024 * 1024
 
-Row: TypeAlias = tuple[int, list[object]]
+type Row = tuple[int, list[object]]
 """An upper bound for an entry's encoded size, and its fields in the order of the client's `FileEntry`."""
 
-Owner: TypeAlias = tuple[str, int]
+type Owner = tuple[str, int]
 """The user and the number of a connection."""
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from heapq import nlargest
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -10,8 +10,6 @@ from totemd.files.core.entry import DIRECTORY, Entry, Names
 from totemd.files.core.rights import READ, SEARCH, Caller, may
 from totemd.files.core.totals import Amount
 from totemd.files.core.tree import SLICE_ENTRIES, Limits, TreeQueries
-
-K = TypeVar("K")
 
 ROWS_MAX: Final = 200
 """This many of the longest paths fit into a reply."""
@@ -68,7 +66,7 @@ class Census:
         return Amount(size_bytes, entries)
 
 
-def _largest(amounts: Mapping[K, Amount], limits: Limits) -> list[tuple[K, Amount]]:
+def _largest[K](amounts: Mapping[K, Amount], limits: Limits) -> list[tuple[K, Amount]]:
     """Return the rows that take the largest share of either limit."""
 
     def share(row: tuple[K, Amount]) -> float:

@@ -11,9 +11,7 @@ touches, to be able to undo it alone.
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 ROWS: Final = 512
 
@@ -21,7 +19,7 @@ CONTENT_BYTES: Final = 1024 * 1024
 """The contents in one statement. SQLite copies them, and keeps the copies until the statement is used again."""
 
 
-def slices(values: Iterable[T]) -> Iterator[list[T]]:
+def slices[T](values: Iterable[T]) -> Iterator[list[T]]:
     """Yield the values in lists of at most ROWS."""
     rest = iter(values)
     while some := list(islice(rest, ROWS)):

@@ -351,8 +351,8 @@ class Definition:
             raise InvalidDocument(f"invalid migration timeout {self.migration_timeout_s:g} s: expected 1 to 86400 s")
 
     def requested(
-        self, stored: "Definition | None", recorded: int, target: NodeId, *, restarts: bool, manner: Manner = Manner.ANY
-    ) -> "Definition":
+        self, stored: Definition | None, recorded: int, target: NodeId, *, restarts: bool, manner: Manner = Manner.ANY
+    ) -> Definition:
         """Return this definition as the next request after `stored`. `recorded` is the number in the owner record."""
         number = max(self.request, recorded) + 1
         since = number if self.started else 0
@@ -437,7 +437,7 @@ class Policy:
     def drains(self) -> dict[NodeId, Manner]:
         return {nodeid: self.manner_of(nodeid) for nodeid in self.drained}
 
-    def with_drains(self, drains: Mapping[NodeId, Manner]) -> "Policy":
+    def with_drains(self, drains: Mapping[NodeId, Manner]) -> Policy:
         drained = tuple(sorted(drains))
         live = tuple(nodeid for nodeid in drained if drains[nodeid] is Manner.LIVE)
         save = tuple(nodeid for nodeid in drained if drains[nodeid] is Manner.SAVE)

@@ -61,7 +61,7 @@ class JobRecord:
     is_retired: bool = False
     """Whether `served_us` is from a removed service. It prevents a repeat, but no missed run is owed."""
 
-    def with_run(self, run: Run) -> "JobRecord":
+    def with_run(self, run: Run) -> JobRecord:
         """Return the record with a new run, or with news about the last one."""
         failure = self.failure
         interrupted = tuple(one for one in self.interrupted if one.ticket != run.ticket)
@@ -89,7 +89,7 @@ class JobRecords:
     jobs: tuple[JobRecord, ...] = ()
     stamps: tuple[Stamp, ...] = ()
 
-    def including(self, new: Iterable[JobRecord], services: Collection[str]) -> "JobRecords":
+    def including(self, new: Iterable[JobRecord], services: Collection[str]) -> JobRecords:
         """Return the file with these records. Of removed services, only what their latest jobs served stays."""
         jobs = {one.job: one for one in self.jobs}
         stamps = {one.timer: one for one in self.stamps}

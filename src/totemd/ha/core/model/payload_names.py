@@ -40,7 +40,7 @@ class PayloadName:
     """One service of a compose project; "" for all of them."""
 
     @staticmethod
-    def parse(text: str) -> "PayloadName":
+    def parse(text: str) -> PayloadName:
         """Convert KIND:NAME. Raise InvalidDocument if it is malformed."""
         kind, has_kind, name = text.partition(":")
         if not has_kind or kind not in tuple(PayloadKind):
@@ -77,11 +77,11 @@ class PayloadName:
             return f"the name of one container, not its image, as `{self.kind} ps --all` prints it"
         return ""
 
-    def covers(self, other: "PayloadName") -> bool:
+    def covers(self, other: PayloadName) -> bool:
         """Return whether `other` is this payload, or a service of this project."""
         return self.kind is other.kind and self.name == other.name and self.service in ("", other.service)
 
-    def overlaps(self, other: "PayloadName") -> bool:
+    def overlaps(self, other: PayloadName) -> bool:
         """Return whether the names alone show that both include the same container or guest."""
         return self.covers(other) or other.covers(self)
 

@@ -36,7 +36,7 @@ def public_content(data: bytes) -> bytes:
         # Hiding an invalid value would make the definition look valid.
         decode(Definition, data)
         return json.dumps(document).encode() + b"\n"
-    except (InvalidDocument, ValueError, AttributeError, RecursionError):
+    except InvalidDocument, ValueError, AttributeError, RecursionError:
         return b""
 
 

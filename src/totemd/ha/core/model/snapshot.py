@@ -4,7 +4,6 @@ from collections.abc import Iterable, Mapping
 from copy import copy
 from functools import cached_property
 from itertools import product
-from typing import TypeAlias
 
 from totemd.documents import InvalidDocument, decode
 from totemd.ha.core.model.contradictions import contradictions, has_run_with, with_dependents
@@ -29,7 +28,7 @@ from totemd.ownership.rules import OwnerRecord
 from totemd.ownership.states import State
 from totemd.record import replace
 
-Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice | JobRecords
+type Document = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice | JobRecords
 
 
 def _upgraded(entry: Fitness) -> Fitness:
@@ -82,7 +81,7 @@ class Snapshot:
     def __init__(
         self,
         files: Mapping[str, tuple[int, bytes]],
-        previous: "Snapshot | None" = None,
+        previous: Snapshot | None = None,
         parsed: Iterable[ParsedFile] = (),
     ) -> None:
         """Parse `files`, which maps absolute paths to (version, content), except those in `previous` or `parsed`."""
@@ -129,7 +128,7 @@ class Snapshot:
         for nodeid in self.reports:
             self._amend(nodeid, previous)
 
-    def _amend(self, nodeid: NodeId, previous: "Snapshot | None") -> None:
+    def _amend(self, nodeid: NodeId, previous: Snapshot | None) -> None:
         """Apply the amendments of a report, up to the first that is missing or belongs to another (OWN-35)."""
         report = self.reports[nodeid]
         sources = self._sources[nodeid]
@@ -283,7 +282,7 @@ class Snapshot:
                 found.append(file.name)
         return found
 
-    def with_definitions(self, definitions: Mapping[str, Definition]) -> "Snapshot":
+    def with_definitions(self, definitions: Mapping[str, Definition]) -> Snapshot:
         """Return a forecast with only these services. `check_room` refuses the later of two that conflict."""
         forecast = copy(self)
         forecast.definitions = dict(definitions)

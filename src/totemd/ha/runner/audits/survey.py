@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_address, ip_interface
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import urlsplit
 
 from totemd.ha.core.model.definitions import Resources
@@ -32,7 +32,7 @@ TRIALS_PER_ROUND: Final = 16
 REMOTE_FAULTS: Final = frozenset((UNREACHABLE, NO_ANSWER, PACKET_SIZE))
 """The kinds of warning from one standby that make all of them try the service."""
 
-Result: TypeAlias = tuple[Exposure, tuple[Caveat, ...]]
+type Result = tuple[Exposure, tuple[Caveat, ...]]
 
 _ANY: Final = {4: "0.0.0.0", 6: "::"}
 

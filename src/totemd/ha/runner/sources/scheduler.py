@@ -34,19 +34,19 @@ class Scheduler:
         else:
             self._shared.append(self._job(create(source)))
 
-    def board(self, own: Sequence[ServiceSource], changed: Callable[[], object]) -> "Board":
+    def board(self, own: Sequence[ServiceSource], changed: Callable[[], object]) -> Board:
         """Return the board of a new service, which has these sources besides the common ones."""
         sources = [*own, *map(create, self._for_each)]
         return Board([*map(self._job, sources), *self._shared], changed)
 
-    def _job(self, source: HostSource | ServiceSource) -> "_Job":
+    def _job(self, source: HostSource | ServiceSource) -> _Job:
         return _Job(source, self._tasks, self._complain)
 
 
 class Board:
     """The current results for one service."""
 
-    def __init__(self, jobs: Sequence["_Job"], changed: Callable[[], object]) -> None:
+    def __init__(self, jobs: Sequence[_Job], changed: Callable[[], object]) -> None:
         self._jobs = jobs
         self._changed = changed
         self._service: Watched | None = None
@@ -193,7 +193,7 @@ class _Job:
         self._run.scope.cancel()
         self._run = None
 
-    async def _work(self, run: "_Run") -> None:
+    async def _work(self, run: _Run) -> None:
         with run.scope:
             # A service may have come and gone before this task began.
             await trio.lowlevel.checkpoint()
@@ -201,7 +201,7 @@ class _Job:
                 tasks.start_soon(self._expire_results, run)
                 await self._repeat(run)
 
-    async def _repeat(self, run: "_Run") -> None:
+    async def _repeat(self, run: _Run) -> None:
         source = self.source
         while True:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -267,7 +267,7 @@ class _Job:
                 await pacer.pause_if_busy()
         return True
 
-    async def _expire_results(self, run: "_Run") -> None:
+    async def _expire_results(self, run: _Run) -> None:
         while True:
             next_at = min((entry.expires_at for entry in self._entries.values()), default=inf)
             with trio.CancelScope(deadline=next_at) as run.alarm:

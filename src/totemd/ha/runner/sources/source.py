@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import cache
-from typing import Any, Final, Protocol, TypeAlias, TypeVar, TypeVarTuple
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -21,10 +21,8 @@ from totemd.record import record, replace
 THREADS_MAX: Final = 40
 """How many threads all sources of one class can block."""
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
-Result: TypeAlias = Iterable[Condition] | Observation | None
+type Result = Iterable[Condition] | Observation | None
 """All conditions that hold now, or an observation if the part may be active. None leaves the last result to expire."""
 
 
@@ -128,7 +126,7 @@ class Source:
             with trio.move_on_after(self.valid_s):
                 await self.schedule.wait_for_look()
 
-    async def in_thread(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    async def in_thread[*Arguments, T](self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run a function that may block. If it hangs, it takes no thread from sources of other classes."""
         return await in_thread(
             function, *arguments, abandon_on_cancel=True, limiter=_threads_of(type(self).__qualname__)

@@ -106,7 +106,7 @@ def running() -> list[Guest]:
 def _known_format(supervisor: Supervisor) -> Iterator[None]:
     try:
         yield
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         raise OperatorError(f"the state of {supervisor} has an unknown format") from None
 
 

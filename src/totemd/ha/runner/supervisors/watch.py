@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -35,8 +35,6 @@ from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import replace
-
-T = TypeVar("T")
 
 POLL_S: Final = 5.0
 STARTING_POLL_S: Final = 0.05
@@ -261,7 +259,7 @@ class Supervised(ServiceSource):
             self._changed()
         return [*unable(self._failure, NO_GUARD).conditions, *self.tracker.holdups()]
 
-    async def _in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+    async def _in_thread[T](self, function: Callable[..., T], *arguments: object) -> T:
         return await in_thread(function, *arguments, limiter=self._looker, abandon_on_cancel=True)
 
     async def _look_at_processes(self, service: Watched) -> None:

@@ -78,7 +78,7 @@ class SharedMount:
         try:
             await self._systemd.refresh([MOUNT_UNIT])
             self._is_enabled = (await self._systemd.get(MOUNT_UNIT, "Unit", "UnitFileState")).startswith("enabled")
-        except (OSError, MemoryError):
+        except OSError, MemoryError:
             await trio.sleep(LOOK_S)
             self._due.set()
 

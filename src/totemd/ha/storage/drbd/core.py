@@ -82,7 +82,7 @@ class Generation:
         """What both disks had when they were last equal. Every resync changes it, and nothing else does."""
         return self.bitmap or self.current, self.history
 
-    def descends_from(self, earlier: "Generation") -> bool:
+    def descends_from(self, earlier: Generation) -> bool:
         return earlier.current in (self.current, self.bitmap, self.history, self.older)
 
 
@@ -376,7 +376,7 @@ def _maintains_record(stored: Record | None, look: Look) -> bool:
         return True
     if stored and stored.host != look.host:
         return False
-    if stored and any(map(_has_only_marks, look.volumes, stored.generations)):
+    if stored and any(map(_has_only_marks, look.volumes, stored.generations, strict=False)):
         return True
     # A Secondary writes no data, so losing its peer does not make it the only current one.
     return have_same_writes(stored, look) or is_recorded_alone(stored, look)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgpack
 
@@ -23,7 +23,7 @@ from totemd.services.questions.topics import Answer, Caller, Failure
 
 ANSWER_S: Final = 25.0
 
-Action: TypeAlias = Callable[[Services, Listener, Arguments, Done], None]
+type Action = Callable[[Services, Listener, Arguments, Done], None]
 """Carries out a request here. The listener stands for the caller.
 
 One that issues a secret finds the hash of the caller's API token, or b"", in the argument `parent`.

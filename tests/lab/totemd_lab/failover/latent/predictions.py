@@ -34,7 +34,7 @@ class Reading:
     """The results of health checks that have failed or are unknown."""
 
     @classmethod
-    def of(cls, host: BootedNode) -> "Reading":
+    def of(cls, host: BootedNode) -> Reading:
         services = ask(host, "service status")[1].get("services", ())
         checks = ask(host, "health")[1]["checks"]
         problems = [one for one in checks if one["result"] in ("failed", "unknown") and one["id"] not in _ABOUT_LOAD]
@@ -100,7 +100,7 @@ class Forecast:
     has_files: bool = True
 
     @classmethod
-    def of(cls, output: dict[str, Any]) -> "Forecast":
+    def of(cls, output: dict[str, Any]) -> Forecast:
         forecast = output["forecast"]
         services = forecast["services"]
         return cls(

@@ -7,7 +7,6 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TypeVar
 
 from totemd_lab.booted import others
 from totemd_lab.failover.management.changes import Change
@@ -16,14 +15,12 @@ from totemd_lab.failover.management.site import Problem, Service, Site
 from totemd_lab.judges.services import STATUS_LAG_S, Violation
 from totemd_lab.waiting import wait_until
 
-T = TypeVar("T")
-
 
 class Unsuited(Exception):
     """The site lacks what a step needs. Nothing was done."""
 
 
-def _pick(random: Random, choices: Iterable[T]) -> T:
+def _pick[T](random: Random, choices: Iterable[T]) -> T:
     if not (listed := list(choices)):
         raise Unsuited
     return random.choice(listed)

@@ -49,7 +49,7 @@ def of_path(path: str) -> tuple[str, ...]:
     """Return the keys of a file or device; none if it is missing, or holds no data. Raises OSError."""
     try:
         found = os.stat(path)
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return ()
     if stat.S_ISREG(found.st_mode):
         return tuple(_of_file(os.path.realpath(path), found))

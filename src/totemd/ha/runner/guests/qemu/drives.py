@@ -6,7 +6,7 @@ import stat
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import count
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.host.portability import drop_cached_pages
 from totemd.record import record, replace
@@ -15,7 +15,7 @@ SAMPLE_BYTES: Final = 1 << 20
 UNATTACHED: Final = "/machine/unattached/"
 """Where QEMU puts the devices of -cdrom, -hda and the like, under numbers that depend on its version."""
 
-Source: TypeAlias = Callable[[str], str]
+type Source = Callable[[str], str]
 """Returns from where to read an image, given its path."""
 
 

@@ -220,7 +220,7 @@ def pin(directory: Path, files: Iterable[OpenFile]) -> None:
 def _read_pins(directory: Path) -> dict[str, str]:
     try:
         pins = decode(_Pins, (directory / _PINS).read_bytes())
-    except (FileNotFoundError, InvalidDocument):
+    except FileNotFoundError, InvalidDocument:
         return {}
     return {one.name: one.identity for one in pins.files}
 

@@ -58,7 +58,7 @@ def properties(value: str, first_key: str = "") -> dict[str, Any]:
     if value.startswith("{"):
         try:
             return dict(json.loads(value))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return {}
     parsed: dict[str, Any] = {}
     for part in _PART.findall(value):

@@ -3,7 +3,7 @@
 import hmac
 from collections.abc import Callable
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.client import TotemdClientError, blocking, requests
 from totemd.documents import decode, encode
@@ -90,7 +90,7 @@ class Reply:
     """For IMPOSSIBLE, see `Unforeseen`."""
 
 
-Ask: TypeAlias = Callable[[NodeId, Order, float], Reply]
+type Ask = Callable[[NodeId, Order, float], Reply]
 
 
 def ask(nodeid: NodeId, order: Order, timeout_s: float) -> Reply:

@@ -52,7 +52,7 @@ class Qemu:
         """Whether `unpause` may have had an effect."""
 
     @classmethod
-    def launch(cls, directory: Path, command: Sequence[str], *, incoming: bool, log: IO[bytes] | None = None) -> "Qemu":
+    def launch(cls, directory: Path, command: Sequence[str], *, incoming: bool, log: IO[bytes] | None = None) -> Qemu:
         """Start QEMU. The guest waits for `unpause`, and with `incoming` first for `load`."""
         (directory / "qmp").unlink(missing_ok=True)
         with socket.socket(socket.AF_UNIX) as listener:
@@ -248,7 +248,7 @@ class Qemu:
         self.ask("migrate-set-capabilities", {"capabilities": states})
         self.ask("migrate-set-parameters", {**_PLAIN_MIGRATION, **(parameters or {})})
 
-    def save(self) -> Generator[bytes, None, None]:
+    def save(self) -> Generator[bytes]:
         """Pause the guest, and yield its state."""
         self.configure_migration()
         self.ask("stop")
@@ -336,7 +336,7 @@ class Qemu:
         # The main thread may be a zombie while another frees the memory, and only then closes the files.
         try:
             return len(os.listdir(f"/proc/{self.pid}/task")) > 1
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return False
 
     def end(self) -> None:

@@ -11,7 +11,7 @@ import re
 import secrets
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from totemd.client import NotApplied, TotemdClientError
 from totemd.client._files import Files
@@ -25,8 +25,6 @@ from totemd.ha.runner.guests import definition
 from totemd.ids import NodeId
 from totemd.ownership.rules import OwnerRecord
 from totemd.record import record
-
-T = TypeVar("T")
 
 IDENT: Final = "[0-9a-f]{32}"
 PATIENCE_S: Final = 30.0
@@ -198,7 +196,7 @@ def begin(files: Files, name: str, service: str, token: int, previous: Run) -> R
     return persist(path, attempt)
 
 
-def persist(path: str, attempt: Callable[[], T]) -> T:
+def persist[T](path: str, attempt: Callable[[], T]) -> T:
     """Repeat a start's access to `path` while the store refuses it. Raises OperatorError."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
@@ -214,7 +212,7 @@ def last_request(files: Files, service: str) -> int:
     """Return the number of the latest request to start, move or change a service, or 0 if it cannot be read."""
     try:
         return read_service(files, service).request
-    except (TotemdClientError, InvalidDocument):
+    except TotemdClientError, InvalidDocument:
         return 0
 
 

@@ -97,7 +97,7 @@ def take_pause_s(directory: Path) -> float:
     try:
         pause_s = float((directory / "pause").read_text())
         (directory / "pause").unlink()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0.0
     return pause_s
 
@@ -106,7 +106,7 @@ def read_durations(directory: Path, pause_s: float, starting_at: float) -> Durat
     """Return the times of the move that has ended with this pause. The runner began the start at `starting_at`."""
     try:
         timing = decode(Timing, (directory / "timing").read_bytes())
-    except (OSError, InvalidDocument):
+    except OSError, InvalidDocument:
         return Durations()
     known = timing.durations
     releasing_s = starting_at - timing.paused_at - known.switching_s

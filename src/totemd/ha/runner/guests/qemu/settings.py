@@ -81,7 +81,7 @@ class Settings:
         """Return what a node without these settings compares with the definition's digest, to see if that will do."""
         return self.digest if self.is_as_defined(qemu_version) else self.identity
 
-    def continued_with(self, used: str) -> "Settings":
+    def continued_with(self, used: str) -> Settings:
         """Return the settings for memory that has run with this accelerator. Release 0.6 names none."""
         return replace(self, accelerator=used or self.accelerator)
 

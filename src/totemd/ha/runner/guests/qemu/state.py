@@ -175,7 +175,7 @@ class StateFile:
         self._partial.rename(self.path)
         sync(self.path.parent)
 
-    def take_from(self, previous: "StateFile") -> None:
+    def take_from(self, previous: StateFile) -> None:
         """Make the previous run's state this run's temporary file."""
         previous.path.rename(self._partial)
         sync(self.path.parent)

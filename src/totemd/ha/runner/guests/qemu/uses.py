@@ -47,12 +47,12 @@ class Use:
     is_open: bool = True
     """False if the guest has had it since its last boot, but no longer does."""
 
-    def clashes_with(self, other: "Use") -> bool:
+    def clashes_with(self, other: Use) -> bool:
         if self.manner is other.manner and self.manner in (Manner.SHARES, Manner.BUILDS_ON):
             return False
         return disk_keys.overlap(self.keys, other.keys)
 
-    def includes(self, other: "Use") -> bool:
+    def includes(self, other: Use) -> bool:
         """Return whether a guest that has this use gains nothing by the other one."""
         return self.manner in (other.manner, Manner.WRITES) and not set(self.keys).isdisjoint(other.keys)
 
