@@ -3,7 +3,7 @@
 # one loses power and is removed, is rejected when it returns with its old disk, and joins again as a new node.
 #
 #   sudo examples/cluster_story.sh            (root: each host is a set of local namespaces, all on one bridge)
-#   TOTEMD_BIN=/opt/totemd/bin sudo -E ...    where totemd and totemctl are, if not in ../.venv/bin or PATH
+#   TOTEMD_BIN=/usr/local/sbin sudo -E ...    where totemd and totemctl are, if not in ../.venv/bin or PATH
 #
 # Exit status 0: all checks passed. The hosts, their disks and the bridge are removed at the end.
 set -euo pipefail

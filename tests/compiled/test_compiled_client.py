@@ -49,7 +49,7 @@ def test_a_python_without_libraries_imports_it_through_the_link(tmp_path):
     require_compiled()
     (tmp_path / "system-python").mkdir()
     shutil.copy(ROOT / "packaging/system_python.py", tmp_path / "system-python/__init__.py")
-    (tmp_path / "lib").symlink_to(Path(INSTALLED).parents[1])
+    (tmp_path / "current").symlink_to(Path(INSTALLED).parents[2])
     (tmp_path / "totemd").symlink_to("system-python")
     program = "from totemd.client import blocking, open_files, protocol; assert protocol.__file__.endswith('.so')"
     subprocess.run([sys.executable, "-ESc", program], cwd=tmp_path, check=True)

@@ -19,11 +19,12 @@ from totemd_lab.requirements import refuse
 def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     """Return the packages by name, and two more of totemd.
 
-    "newer" has a higher version number. "next" also checks the running programs as the next release would.
+    "newer" has a higher version number, and its own directory.
+    "next" also checks the running programs as the next release would.
     """
     output = tmp_path_factory.mktemp("deb")
     done = build(OUTPUT=str(output), COMPILE="0")
-    if done.returncode and re.search("Failed to establish a new connection|python3-venv", done.stderr):
+    if done.returncode and re.search("Failed to establish a new connection", done.stderr):
         refuse(f"make deb cannot do its work here: {done.stderr}")
     assert done.returncode == 0, done.stdout + done.stderr
     found = {file.name.partition("_")[0]: file for file in output.iterdir()}
@@ -31,6 +32,8 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     ran("dpkg-deb", "--raw-extract", found["totemd"], tree)
     control = tree / "DEBIAN/control"
     control.write_text(re.sub("^Version: .*", "Version: 9999", control.read_text(), flags=re.MULTILINE))
+    for file in (tree / "DEBIAN/postinst", *tree.glob("usr/lib/totemd/package/bin/totem*")):
+        file.write_text(re.sub(r"releases/[0-9][\w.-]+", r"\g<0>-newer", file.read_text()))
     found["newer"] = output / "newer.deb"
     ran("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, found["newer"])
     preinst = tree / "DEBIAN/preinst"

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 from totemd_lab.booted import BootedCluster, BootedNode
@@ -13,17 +14,14 @@ INSTALL = ("dpkg", "--install")
 APT_INSTALL = ("apt-get", "install", "--yes")
 BUILD_S = 400
 """Build timeout. A build takes one minute, or several on a busy host."""
-PYTHON_WITHOUT_PIP = """\
-#!/bin/sh
-case $1 in
--m)
-    mkdir -p "$3/bin" && cd "$3/bin" && ln -sf /lab/bin/totem* . && ln -sf "$0" pip && ln -sf /bin/true python
-    touch ../pyvenv.cfg ;;
-wheel) mkdir "$6" && touch "$6/totemd.whl" ;;
--I*) exec /usr/bin/python3 "$@" ;;
-esac
+LAB_BUNDLE = """\
+#!/bin/sh -e
+mkdir -p "$1/bin" "$MANUALS/wheel"
+ln -s /lab/bin/totem* "$1/bin"
+ln -s /bin/true "$1/bin/python3"
+touch "$MANUALS/wheel/totemd.whl"
 """
-"""A fake python and pip whose `-m venv DIRECTORY` installs the lab's totemd. test_new_machines.py covers pip."""
+"""Stands in for packaging/bundle, and installs the lab's totemd. test_new_machines.py uses the real one."""
 WRITER = f"""\
 [Service]
 {clients.ENVIRONMENT.replace("/lab/source/src", "/lab/out/released")}
@@ -56,6 +54,13 @@ def boot(
     return machine
 
 
+def hide_lab_python(machine: BootedNode) -> None:
+    """Leave the host with Debian's Python alone. The lab's own programs then cannot run there."""
+    for directory in ("/lab/python", sys.base_prefix):
+        machine.must("mount", "--mkdir", "-t", "tmpfs", "hidden", directory)
+    machine.must("sh", "-c", "! python3.15 --version")
+
+
 def heed_packages(machine: BootedNode) -> None:
     machine.must("mount", "--bind", "/lab/units", "/usr/lib/systemd/system")
     # policy-rc.d prevents packages from starting and stopping services.
@@ -69,9 +74,10 @@ def put(machine: BootedNode, package: Path) -> str:
 
 
 def make_install(machine: BootedNode) -> str:
-    (machine.out / "python").write_text(PYTHON_WITHOUT_PIP)
-    (machine.out / "python").chmod(0o755)
-    return machine.must("env", "PYTHON=/lab/out/python", "/lab/source/packaging/install")
+    (machine.out / "bundle").write_text(LAB_BUNDLE)
+    (machine.out / "bundle").chmod(0o755)
+    script = "mount --bind /lab/out/bundle packaging/bundle && PYTHON=/lab/python/bin/python3 packaging/install"
+    return machine.must("unshare", "--mount", "--wd=/lab/source", "sh", "-c", script)
 
 
 def boot_for_removal(room):

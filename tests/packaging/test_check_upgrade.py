@@ -247,17 +247,10 @@ def test_other_releases_are_installed_over_this_one(install, tmp_path_factory):
         wait_for("the refusal", lambda: "totemd-files on hake" in install(hake.socket, versions=versions(1))[1], 5)
 
 
-def test_make_install_with_an_old_python_leaves_the_installation_intact(tmp_path):
-    old_python = tmp_path / "old-python"
-    old_python.write_text("#!/bin/sh\necho 3.9\n")
-    old_python.chmod(0o755)
-    metadata = tmp_path / "lib/python3.11/site-packages/totemd-0.dist-info/METADATA"
-    metadata.parent.mkdir(parents=True)
-    metadata.write_text(f"Version: {__version__}\n")
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin/python").symlink_to(PRESENT.python)
-    command = ["env", f"PYTHON={old_python}", f"PREFIX={tmp_path}", ROOT / "packaging/install"]
+def test_make_install_with_an_old_python_says_in_one_line_how_to_get_a_new_one(tmp_path):
+    command = ["env", "PYTHON=false", f"PREFIX={tmp_path}", ROOT / "packaging/install"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert (tmp_path / "bin/python").exists()
+    assert list(tmp_path.iterdir()) == []
     assert done.returncode == 1
-    assert "make install PYTHON=python3.11" in done.stderr
+    (line,) = done.stderr.splitlines()
+    assert "uv python install 3.15" in line

@@ -12,7 +12,7 @@ from totemd_lab.constraints import CONSTRAINTS, assert_locked, locked
 ROOT = CONSTRAINTS.parent
 
 
-@pytest.mark.parametrize("script", ["packaging/install", "packaging/deb/build", "Dockerfile"])
+@pytest.mark.parametrize("script", ["packaging/bundle", "Dockerfile"])
 def test_pip_is_constrained_before_its_first_use(script):
     # Installed versions show a missing constraint only once the index has something newer.
     before = (ROOT / script).read_text().partition("bin/pip")[0]

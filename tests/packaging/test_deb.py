@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import time
 import tomllib
 from contextlib import ExitStack, contextmanager
@@ -23,6 +24,7 @@ from debs import (
     build,
     has_table,
     heed_packages,
+    hide_lab_python,
     make_install,
     put,
     ran,
@@ -154,8 +156,9 @@ def wait_for_all(machine: BootedNode) -> None:
 def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     fields = dict(re.findall(r"^ ([A-Z]\S+): (.*)$", ran("dpkg-deb", "--info", packages["totemd"]), re.MULTILINE))
     assert fields["Architecture"] == ran("dpkg", "--print-architecture").strip()
-    # Its libraries are built for one version of Python.
-    assert re.search(r"python3 \(>= 3\.(\d+)~\), python3 \(<< 3\.\d+~\)", fields["Depends"])
+    # No change of the system's Python may remove the package.
+    assert "python" not in fields["Depends"]
+    assert fields["Pre-Depends"] == "python3-minimal"
     contents = ran("dpkg-deb", "--contents", packages["totemd"])
     listed = {line.split()[5].removeprefix("."): line.split()[:2] for line in contents.splitlines()}
     assert {owner for _, owner in listed.values()} == {"root/root"}
@@ -204,7 +207,7 @@ def look_at_the_page(machine: BootedNode) -> None:
         "import sys, urllib.request as r; print(r.urlopen(r.Request(sys.argv[1], headers=dict([sys.argv[2:]]))).read())"
     )
     url = "http://127.0.0.1:5480/metrics"
-    text = machine.must("/usr/lib/totemd/bin/python3", "-c", asked, url, "Authorization", f"Bearer {token}")
+    text = machine.must("/usr/bin/python3", "-c", asked, url, "Authorization", f"Bearer {token}")
     assert "totemd_up 1.0" in text
     machine.must("sh", "-c", "! setpriv --reuid nobody --clear-groups totemctl web login")
     token = machine.must("totemctl", "token", "create", "deploy", "--role=admin").split()[0]
@@ -226,6 +229,7 @@ def look_at_the_page(machine: BootedNode) -> None:
 def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room: BootedCluster) -> None:
     machines = [boot(room, number, 0) for number in (1, 2, 3)]
     for machine in machines:
+        hide_lab_python(machine)
         assert "totemctl cluster create" in machine.must(*INSTALL, put(machine, packages["totemd"]))
         assert machine.property("totemd.service", "ActiveState") == "inactive"
     first, second, third = machines
@@ -239,6 +243,9 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
         # The file store starts without being enabled explicitly.
         machine.wait_active("totemd-files.service")
     look_at_the_page(first)
+    # The carried curses must find Debian's description of the terminal.
+    screen = room.shell(first.name, "(sleep 3; echo q) | TERM=linux script -qec 'totemctl top' /dev/null")
+    assert NAMES[2] in screen
     for machine in machines:
         before = [machine.property(unit, "MainPID") for unit in SERVICES]
         assert "totemd was restarted" in machine.must(*INSTALL, put(machine, packages["newer"]))
@@ -248,7 +255,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
             # A rolling upgrade keeps quorum.
             wait_for_all(each)
 
-    third.must("sh", "-c", "ls /usr/lib/totemd/lib/*/site-packages/totemd/witness/__pycache__/*.pyc")
+    third.must("sh", "-c", "ls /usr/lib/totemd/current/lib/*/site-packages/totemd/witness/__pycache__/*.pyc")
     third.must("sh", "-c", "ls -d /etc/totemd/shared && ! touch /etc/totemd/shared/lost")
     third.must("dpkg", "--remove", "totemd")
     assert {third.property(unit, "ActiveState") for unit in SERVICES} == {"inactive"}
@@ -297,10 +304,15 @@ def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str,
 
     # The host has no network, so a directory stands in for pip's index. It has nothing that needs a compiler.
     wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    ran("/usr/bin/python3", "-m", "venv", machine.out / "pip")
-    ran(machine.out / "pip/bin/pip", "download", "--only-binary=:all:", "--dest", machine.out / "index", *wanted)
-    (command,) = re.findall("^python3 -m venv .*", (ROOT / "docs/installation.md").read_text(), re.MULTILINE)
-    settings = ("HOME=/tmp", "PATH=/usr/bin", "CC=false", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/lab/out/index")
+    ran(sys.executable, "-m", "pip", "download", "--only-binary=:all:", "--dest", machine.out / "index", *wanted)
+    (command,) = re.findall(r"^python3\S* -m venv .*", (ROOT / "docs/installation.md").read_text(), re.MULTILINE)
+    settings = (
+        "HOME=/tmp",
+        "PATH=/lab/python/bin:/usr/bin",
+        "CC=false",
+        "PIP_NO_INDEX=1",
+        "PIP_FIND_LINKS=/lab/out/index",
+    )
     machine.must(*AS_NOBODY, *settings, "PIP_COMPILE=false", "sh", "-c", command)
     machine.must(*AS_NOBODY, "/tmp/app/bin/python", "-c", WHOLE_PROGRAM)
 
@@ -463,7 +475,7 @@ def test_package_and_make_install_can_replace_each_other(packages: dict[str, Pat
     # Install with apt-get, as users do.
     assert "totemd was restarted" in machine.must("apt-get", "install", "--yes", package)
     pid = machine.property("totemd.service", "MainPID")
-    assert machine.must("cat", f"/proc/{pid}/cmdline").startswith("/usr/lib/totemd/bin/python3\0")
+    assert machine.must("cat", f"/proc/{pid}/cmdline").startswith("/usr/lib/totemd/releases/")
     machine.must("test", "-e", "/etc/systemd/system/multi-user.target.wants/totemd.service")
     status, text = machine.run("/lab/source/packaging/install")
     assert status == 1
@@ -489,7 +501,7 @@ def test_make_install_names_all_units_to_restart_when_totemd_runs_as_corosync(ro
 def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
     done = build(OUTPUT=str(tmp_path), PIP_NO_INDEX="1", PIP_FIND_LINKS=str(tmp_path))
     assert done.returncode == 1
-    assert "make deb: pip failed" in done.stderr
+    assert "pip failed" in done.stderr
     assert list(tmp_path.iterdir()) == []
 
 
@@ -576,7 +588,7 @@ def installation(machine):
     units = ("totemd", "totemd-files", "totemd-services", "totemd-witness", "corosync", "idle")
     script = (
         "dpkg-query --show --showformat='${Package} ${Version} ${Status}\n' 'totemd*'; dpkg --verify totemd; "
-        "find /usr/lib/totemd /usr/local/sbin /opt/totemd/bin | sort | cksum"
+        "find /usr/lib/totemd /usr/local/sbin /opt/totemd | sort | cksum"
     )
     return machine.must("sh", "-c", script), [machine.property(unit, "MainPID") for unit in units]
 

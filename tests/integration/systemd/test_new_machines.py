@@ -7,6 +7,7 @@ with pcs, and then restores corosync.
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -30,8 +31,8 @@ pytestmark = [
 ]
 
 NAMES = ["n1", "n2", "n3"]
-PYTHON = "/usr/bin/python3"
-"""Debian's Python, which the hosts use to install totemd."""
+PYENV = "/root/.pyenv/versions/3.15"
+"""Where the hosts have the Python with which they install totemd. Only root can read it."""
 
 OF_CLUSTERS = ["corosync", "pacemaker", "pacemaker-cli-utils", "pacemaker-common", "pacemaker-resource-agents"]
 
@@ -53,9 +54,14 @@ mkdir /root/totemd
 cd /root/totemd
 tar --create --directory=/lab/source --exclude=./.venv* --exclude=./.git --exclude=./build \
     --exclude=./.*_cache --exclude=./.hypothesis --exclude=__pycache__ . | tar --extract
-PIP_COMPILE=false PIP_NO_INDEX=1 PIP_FIND_LINKS=/lab/out/wheels make install PYTHON={PYTHON}
+mkdir -p {PYENV}
+cp -r /lab/python/bin /lab/python/lib {PYENV}
+PIP_COMPILE=false PIP_NO_INDEX=1 PIP_FIND_LINKS=/lab/out/wheels make install PYTHON={PYENV}/bin/python3 >/tmp/said
+grep "on a copy of {PYENV}/bin/python3" /tmp/said
+rm -r {PYENV}
+test -z "$(grep -rlF {PYENV} /opt/totemd)"
 totemd --version | grep "plain Python: "
-setpriv --reuid=nobody --clear-groups {PYTHON} -Ic 'from totemd.client import blocking, open_files'
+setpriv --reuid=nobody --clear-groups /usr/bin/python3 -Ic 'from totemd.client import blocking, open_files'
 ls /usr/local/share/totemd/wheel/totemd-*-py3-none-any.whl
 totemctl replace-corosync
 apt-get install --yes --no-install-recommends {" ".join(OF_CLUSTERS)} pcs
@@ -82,7 +88,7 @@ def fetched(*argv: str | Path) -> None:
 def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Download the wheels and packages for the hosts, which have no external network."""
     directory = tmp_path_factory.mktemp("brought")
-    fetched(PYTHON, "-m", "venv", directory / "python")
+    fetched(sys.executable, "-m", "venv", directory / "python")
     wheels = directory / "wheels"
     pip = ("env", "TOTEMD_COMPILE=0", directory / "python/bin/pip", "wheel", "--quiet")
     fetched(*pip, "--constraint", CONSTRAINTS, "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling", "shtab")
@@ -109,7 +115,7 @@ def machines(brought: Path) -> Iterator[list[BootedNode]]:
             shutil.copytree(brought, machine.out, dirs_exist_ok=True)
         on_each(made, lambda machine: told(machine, FORGET))
         on_each(made, lambda machine: told(machine, INSTALL))
-        assert_locked(told(made[0], "ls /opt/totemd/lib/*/site-packages"))
+        assert_locked(told(made[0], "ls /opt/totemd/current/lib/*/site-packages"))
         yield made
 
 

@@ -8,10 +8,12 @@ from itertools import islice
 from totemd.cli.monitoring.top_page import Line
 from totemd.presentation.terminal.colours import Colour, are_wanted
 from totemd.presentation.terminal.command import CommandError
+from totemd.presentation.terminal.terminfo import use_host_terminfo
 
 
 def show(pages: Iterator[list[Line]], every_s: float, end_keys: Container[int]) -> None:
     """Draw the next screen from `pages` every `every_s` seconds, until the user presses a key in `end_keys`."""
+    use_host_terminfo()
     try:
         curses.wrapper(_refresh_loop, pages, every_s, end_keys)
     except curses.error as error:

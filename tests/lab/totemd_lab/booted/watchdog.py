@@ -57,8 +57,11 @@ class Watchdog:
         self._node.path(DETECTOR).chmod(0o755)
 
     def serve_package(self) -> None:
-        """Give the driver to the package's commands too, which ignore the environment."""
+        """Give the driver to the commands of 0.6.0's package and of later ones too, which ignore the environment."""
         self._node.must("sh", "-ec", f"cp {_DRIVER_FILE} /etc/$(py3versions -d)/sitecustomize.py")
+        # postinst links this directory into each release.
+        carried = f"/usr/lib/totemd/package/lib/python3.{sys.version_info.minor}"
+        self._node.write(f"{carried}/sitecustomize.py", _DRIVER)
 
     def _count_down(self) -> None:
         timeout_s, deadline, boot = 60, inf, 0

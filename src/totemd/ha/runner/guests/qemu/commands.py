@@ -20,6 +20,7 @@ from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import print_json
 from totemd.presentation.terminal.command_line import EXIT_OK, WrongUsage
 from totemd.presentation.terminal.operations import local_session
+from totemd.presentation.terminal.terminfo import use_host_terminfo
 
 LINE_MAX: Final = 1024 * 1024
 _LEAVING: Final = ("q", "quit", "exit")
@@ -102,6 +103,7 @@ def _show(arguments: Namespace, answer: monitor.Answer) -> None:
 
 
 def _prompt(arguments: Namespace, directory: Path) -> None:
+    use_host_terminfo()
     # This gives `input` line editing and a history.
     with suppress(ImportError):
         import_module("readline")
