@@ -4,12 +4,10 @@
 
 The time is divided among the targets. A failing input is written to tests/fuzz/crashes and its traceback is shown.
 After fixing the cause, move it to tests/fuzz/corpus/<target> under a descriptive name. With --keep, inputs that reached
-new code are minimised and added to the corpus. The exit status is 0, 1 for findings, or 77 if atheris is not installed
-(`pip install -e .[fuzz]`).
+new code are minimised and added to the corpus. The exit status is 0, 1 for findings, or 2 if nothing could be fuzzed.
 """
 
 import argparse
-import importlib.util
 import os
 import re
 import shlex
@@ -18,19 +16,20 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import redirect_stderr
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
 from typing import Final, NoReturn
 
+import libfuzzer
+
 HERE: Final = Path(__file__).resolve().parent
 ROOT: Final = HERE.parents[1]
 CRASHES: Final = HERE / "crashes"
 CORPUS: Final = HERE / "corpus"
+WATCHED: Final = (f"{ROOT}/src/", f"{ROOT}/protocol/")
 
-SKIPPED: Final = 77
 MEMORY_MB_MAX: Final = 512
 INPUT_TIMEOUT_S: Final = 20
 KEPT_SIZE_MAX: Final = 600
@@ -56,7 +55,8 @@ class Result:
 
     target: str
     executions: int
-    covered: int
+    features: int
+    """libFuzzer's measure of coverage: branches, and classes of how often an input takes them."""
     seconds: float
     output: str
     failed: bool
@@ -66,9 +66,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if sys.argv[1:2] == ["--one"]:
         _fuzz_here(sys.argv[2], sys.argv[3:])
     options = _parser().parse_args(arguments)
-    if importlib.util.find_spec("atheris") is None:
-        print("fuzzing is skipped: atheris is not installed (pip install -e .[fuzz])", file=sys.stderr)
-        return SKIPPED
+    try:
+        libfuzzer.load()
+    except libfuzzer.NotInstalled as problem:
+        print(problem, file=sys.stderr)
+        return 2
     known = _load()
     unknown = [name for name in options.targets if name not in known]
     if unknown:
@@ -77,7 +79,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     targets = sorted(options.targets or known, key=_weight, reverse=True)
     share_s = options.seconds * min(options.jobs, len(targets)) / sum(map(_weight, targets))
     seconds = [max(1, round(share_s * _weight(target))) for target in targets]
-    # Forked workers inherit the imports, which take about ten seconds.
+    # Forked workers inherit the imports.
     with ProcessPoolExecutor(options.jobs, get_context("fork")) as pool:
         results = list(pool.map(partial(_fuzz, keep=options.keep), targets, seconds))
     _report(results)
@@ -85,17 +87,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _load() -> Mapping[str, Callable[[bytes], None]]:
-    """Import the targets with coverage instrumentation."""
-    import atheris
+    sys.path.insert(0, str(HERE.parent / "lab"))
+    from fuzz_targets import TARGETS
 
-    sys.path[:0] = [str(HERE), str(HERE.parent / "lab")]
-    # Silence atheris, which prints the name of each instrumented module.
-    with (
-        Path(os.devnull).open("w") as nowhere,
-        redirect_stderr(nowhere),
-        atheris.instrument_imports(include=["totemd", "totemd_protocol"]),
-    ):
-        from fuzz_targets import TARGETS
     return TARGETS
 
 
@@ -178,7 +172,7 @@ def _result(target: str, status: int, output: str, seconds: float) -> Result:
         return int(numbers[-1]) if numbers else 0
 
     executions = last(r"stat::number_of_executed_units: (\d+)") or last(r"#(\d+)")
-    return Result(target, executions, last(r"cov: (\d+)"), seconds, output, status != 0)
+    return Result(target, executions, last(r"ft: (\d+)"), seconds, output, status != 0)
 
 
 def _take_over(minimal: Path, kept: Path, seeds: set[bytes]) -> None:
@@ -202,20 +196,16 @@ def _report(results: list[Result]) -> None:
     for result in results:
         if result.failed:
             print(f"--- {result.target} ---\n{result.output[-6000:]}\n")
-    print(f"{'target':20} {'executions':>10} {'covered':>8} {'seconds':>8}")
+    print(f"{'target':20} {'executions':>10} {'features':>8} {'seconds':>8}")
     for result in results:
         verdict = "  FOUND SOMETHING" if result.failed else ""
-        print(f"{result.target:20} {result.executions:10} {result.covered:8} {result.seconds:8.1f}{verdict}")
+        print(f"{result.target:20} {result.executions:10} {result.features:8} {result.seconds:8.1f}{verdict}")
     print(f"{sum(result.executions for result in results)} executions")
 
 
 def _fuzz_here(target: str, arguments: list[str]) -> NoReturn:
     """The entry point of `_executable`'s program. `arguments` are its name and libFuzzer's arguments."""
-    import atheris
-
-    atheris.Setup(arguments, _load()[target])
-    atheris.Fuzz()
-    sys.exit()
+    libfuzzer.fuzz(_load()[target], WATCHED, arguments)
 
 
 if __name__ == "__main__":

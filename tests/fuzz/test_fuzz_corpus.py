@@ -1,4 +1,4 @@
-"""Replays the fuzzing seeds and findings through every target, in seconds and without atheris."""
+"""Replays the fuzzing seeds and findings through every target, in seconds and without libFuzzer."""
 
 import pytest
 
