@@ -62,5 +62,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 26
+      # It fetches a Python for ARM64.
+      - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.part != 'short' && format('--part {0}', matrix.part) || '' }}
