@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from totemd_lab.booted import NETWORK, BootedCluster, BootedNode
+from totemd_lab.booted import HOST_PYTHON, NETWORK, BootedCluster, BootedNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.corosync]
@@ -19,7 +19,6 @@ PATIENCE_S = 40.0
 LISTED, OTHER, READER = 64321, 64322, 64323
 UIDGID = f"uidgid {{\n    uid: {LISTED}\n}}\nreaders {{\n    uid: {READER}\n}}\n"
 SECRETS = ("/etc/corosync/authkey", "/var/lib/totemd/identity", "/var/lib/totemd/changes/committed")
-PYTHON = ("env", "LD_LIBRARY_PATH=/lab/python/lib", "/lab/python/bin/python3", "-c")
 KEEP_RUN_DIR = {"totemd.service.d/lab.conf": "[Service]\nRuntimeDirectoryPreserve=yes\nRestartSec=200ms\n"}
 
 
@@ -196,7 +195,7 @@ def test_another_user_can_take_the_port_of_a_daemon_that_is_down(managed: Booted
     """Same as corosync. The log names the port, and the daemon starts once that user's process has exited."""
     managed.systemctl("stop", "totemd.service")
     take = f"s = socket.socket(2, 2); s.bind(('{ADDRESS}', 5405)); print(1, flush=True); time.sleep(60)"
-    with going_on(managed, *user(OTHER), *PYTHON, f"import socket, time; {take}"):
+    with going_on(managed, *user(OTHER), HOST_PYTHON, "-c", f"import socket, time; {take}"):
         managed.systemctl("start", "--no-block", "totemd.service")
         why = f"cannot open the ring's sockets on {ADDRESS} port 5405"
         assert wait_until(lambda: why in managed.journal(), PATIENCE_S), managed.journal()

@@ -24,7 +24,7 @@ touch "$MANUALS/wheel/totemd.whl"
 """Stands in for packaging/bundle, and installs the lab's totemd. test_new_machines.py uses the real one."""
 WRITER = f"""\
 [Service]
-{clients.ENVIRONMENT.replace("/lab/source/src", "/lab/out/released")}
+Environment=PYTHONPATH=/lab/out/released
 ExecStart={clients.COMMAND} write
 StandardOutput=append:/lab/out/write
 StandardError=journal

@@ -21,17 +21,19 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.installs, pytes
 PAGE = ROOT / "docs/clients-in-containers.md"
 PODMAN_RUN, ID_MAPS, PARENT_MOUNT = re.findall(r"```sh\n(.*)\n```", PAGE.read_text())
 SOCKETS = " ".join(re.findall(r"-v \S+", PODMAN_RUN))
-# The hosts reach no registry and no index. This stands for Python's image: the host's Python, pip and the libraries.
+# The hosts reach no registry and no index. This stands for Python's image: the lab's Python, pip and the libraries.
 BASE_IMAGE = """\
 set -e
 mkdir -p /usr/share/totemd/wheel /srv/base/tmp /srv/base/usr/bin
 mv /lab/out/wheels/totemd-*.whl /usr/share/totemd/wheel
 cd /srv/base
 cp -r /lab/out/wheels wheels
-library=/usr/lib/$(basename "$(readlink -f /usr/bin/python3)")
-linked=$(ldd /usr/bin/python3 /bin/sh $library/lib-dynload/*.so | grep -o '/[^ ]*\\.so[^ :]* ' | sort -u)
-cp -L --parents /usr/bin/python3 /bin/sh $linked /lib/$(uname -m)-*/libgcc_s.so.1 .
-tar -c --exclude=test --exclude='config-*' --exclude=EXTERNALLY-MANAGED $library | tar -x
+python=$(readlink -f /lab/venv/bin/python3)
+library=/lab/python/lib/$(basename /lab/venv/lib/*)
+linked=$(ldd $python /bin/sh $library/lib-dynload/*.so | grep -o '/[^ ]*\\.so[^ :]* ' | sort -u)
+tar -c --exclude=test --exclude='config-*' --exclude=site-packages --exclude=EXTERNALLY-MANAGED $library | tar -x
+cp -L --parents $python /bin/sh $linked /lib/$(uname -m)-*/libgcc_s.so.1 .
+ln -s $python usr/bin/python3
 printf '#!/bin/sh\\nexec python3 $(echo /wheels/pip-*)/pip "$@" --no-compile --no-index -f /wheels\\n' >usr/bin/pip
 chmod +x usr/bin/pip
 tar -c . | docker import --change 'ENV PATH=/usr/bin:/bin' - docker.io/library/python:3-slim

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from totemd_lab.booted import ROOT, BootedCluster, BootedNode
+from totemd_lab.booted import HOST_PYTHON, ROOT, BootedCluster, BootedNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -30,8 +30,7 @@ def room() -> Iterator[BootedCluster]:
 
 def ask(machine: BootedNode, request: str, *prefix: str) -> tuple[int, str]:
     """Send a request to the store with the Python client."""
-    paths = ("PYTHONPATH=/lab/source/src:/lab/packages", "LD_LIBRARY_PATH=/lab/python/lib", "PYTHONDONTWRITEBYTECODE=1")
-    return machine.run("env", *paths, *prefix, "/lab/python/bin/python3", "-c", ASK, request)
+    return machine.run(*prefix, HOST_PYTHON, "-c", ASK, request)
 
 
 def answers(machine: BootedNode, request: str, part: str = "") -> None:

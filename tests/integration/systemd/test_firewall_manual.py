@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from totemd_lab import faults
-from totemd_lab.booted import NAMES, NETWORK, ROOT, BootedCluster
+from totemd_lab.booted import HOST_PYTHON, NAMES, NETWORK, ROOT, BootedCluster
 from totemd_lab.console import blocks
 from totemd_lab.places import Namespace, run
 from totemd_lab.waiting import wait_until
@@ -183,8 +183,7 @@ def test_faults_change_nothing_and_are_reported(site):
 
     token = json.loads(site.shell("hake", "totemctl token create robot --role admin --json"))["token"]
     put = f"from totemd.admin.session import Session; Session(token='{token}').store.put('{RULESET}', b'')"
-    python = site.shell("hake", "cat /lab/bin/totemctl").replace('-m totemd.cli.ctl "$@"', f'-c "{put}"')
-    assert "only root on a node" in site.shell("hake", "sh", python, check=False)
+    assert "only root on a node" in site.shell("hake", f'{HOST_PYTHON} -c "{put}"', check=False)
 
     site.shell("tope", "systemctl stop totemd-firewall.path totemd-firewall.timer; mv /usr/sbin/nft /root")
     assert "not in force on tope" in site.shell("hake", "totemctl firewall set --timeout 5 -", empty, check=False)

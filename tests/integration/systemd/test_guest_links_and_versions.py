@@ -167,9 +167,9 @@ def reboot_into(site, name, build):
 def reach_with_this_release(site, name):
     """Use the monitor and the console on a node of another release, as just after an upgrade of its package."""
     shutil.copytree(ROOT / "src", site.node(name).out / "src", dirs_exist_ok=True)
-    site.shell(name, "sed s,PYTHONPATH=,PYTHONPATH=/lab/out/src:, /lab/bin/totemctl >newer")
-    assert "VM status: running" in site.shell(name, "sh newer guest monitor vm1 info status")
-    assert "count" in site.shell(name, "sleep 5 | sh newer guest console vm1")
+    newer = "PYTHONPATH=/lab/out/src totemctl"
+    assert "VM status: running" in site.shell(name, f"{newer} guest monitor vm1 info status")
+    assert "count" in site.shell(name, f"sleep 5 | {newer} guest console vm1")
 
 
 @pytest.mark.timeout(900)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd_lab.booted import BootedCluster
+from totemd_lab.booted import HOST_PYTHON, BootedCluster
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.gate, pytest.mark.debian13]
 
@@ -86,8 +86,8 @@ assert time.time() > began + 3
 assert os.stat("/run/written").st_mtime < began + 2
 """
 # To the kill, a process looks as if it were in an exec while its environment is unreadable.
-SLOW_EXEC = """\
-exec env -i PAD=$(printf %09000d 0) $2 sh /run/python - $(printf %09000d 0) <<END
+SLOW_EXEC = f"""\
+exec env -i PAD=$(printf %09000d 0) $2 {HOST_PYTHON} - $(printf %09000d 0) <<END
 import ctypes, mmap, time
 protect = ctypes.CDLL(None).mprotect
 start = int(open("/proc/self/stat").read().split()[49])
@@ -134,19 +134,19 @@ exec /lib/systemd/systemd --user --unit=ready.service
 @pytest.fixture(scope="module")
 def cluster():
     with BootedCluster(["hake"], UNITS) as cluster:
-        cluster.shell("hake", "mkfifo /run/fifo && sed 's/ -m [^ ]*//' $(command -v totemctl) >/run/python")
+        cluster.shell("hake", "mkfifo /run/fifo")
         cluster.node("hake").write("/run/slow-exec", SLOW_EXEC)
         yield cluster
 
 
 @pytest.mark.parametrize("name", ["plain", "confined"])
 def test_every_stop_command_completes(cluster, name):
-    cluster.shell("hake", f"sh /run/python - {name}.service {ROUNDS}", KILLER, timeout_s=240)
+    cluster.shell("hake", f"{HOST_PYTHON} - {name}.service {ROUNDS}", KILLER, timeout_s=240)
     assert cluster.shell("hake", f"cat /run/{name}", check=False).count("stopped") == ROUNDS
 
 
 def test_a_stop_command_with_a_slow_exec_completes(cluster):
-    cluster.shell("hake", "sh /run/python - slow.service 1", KILLER)
+    cluster.shell("hake", f"{HOST_PYTHON} - slow.service 1", KILLER)
     assert cluster.node("hake").path("/run/finished").exists()
 
 
@@ -157,13 +157,13 @@ def test_a_payload_does_not_pass_for_a_stop_command(cluster, name):
     host.write(f"/run/{name}", PAYLOADS[name])
     cluster.shell("hake", f"rm -f /run/ready && systemctl start {unit}")
     cluster.wait("the payload runs", host.path("/run/ready").exists)
-    cluster.shell("hake", f"sh /run/python - {unit}", SINGLE_KILL)
+    cluster.shell("hake", f"{HOST_PYTHON} - {unit}", SINGLE_KILL)
     cluster.wait("systemd has seen the kill", lambda: host.property(unit, "Result") == "signal")
 
 
 def test_a_payload_that_starts_during_the_unmount_is_killed(cluster):
     cluster.shell("hake", "mkfifo /run/late && mount --mkdir -t tmpfs busy /run/busy && systemctl start late")
-    cluster.shell("hake", "sh /run/python -", KILL_WITH_A_BUSY_MOUNT)
+    cluster.shell("hake", f"{HOST_PYTHON} -", KILL_WITH_A_BUSY_MOUNT)
 
 
 def test_a_stalled_exec_gives_the_rest_of_the_payload_no_time(cluster):
@@ -172,6 +172,6 @@ def test_a_stalled_exec_gives_the_rest_of_the_payload_no_time(cluster):
     host.write("/run/writer", "while sleep 0.01; do echo >>/run/written; done")
     cluster.shell("hake", "rm -f /run/ready && systemctl start payload@stalled payload@writer")
     cluster.wait("the payloads run", lambda: host.path("/run/ready").exists() and host.path("/run/written").exists())
-    cluster.shell("hake", "sh /run/python -", KILL_WITH_A_STALLED_EXEC)
+    cluster.shell("hake", f"{HOST_PYTHON} -", KILL_WITH_A_STALLED_EXEC)
     for unit in ("payload@stalled.service", "payload@writer.service"):
         cluster.wait(f"{unit} is killed", lambda unit=unit: host.property(unit, "Result") == "signal")

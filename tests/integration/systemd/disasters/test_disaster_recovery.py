@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from totemd_lab import faults
-from totemd_lab.booted import ROOT
+from totemd_lab.booted import HOST_PYTHON, ROOT
 from totemd_lab.console import steps
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
@@ -17,7 +17,6 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 PAGE = ROOT / "docs/disasters.md"
 NODES = {"hake": "n1", "ling": "n2", "tope": "n3"}
 LOGIN = "from totemd.client import api_tokens, blocking; print(blocking.connect().call(api_tokens.authenticate({!r})))"
-PYTHON = "PYTHONPATH=/lab/source/src:/lab/packages LD_LIBRARY_PATH=/lab/python/lib /lab/python/bin/python3 -BP"
 
 
 def type_section(site, title, **more_hosts):
@@ -120,7 +119,8 @@ def test_the_survivor_of_three_recovers_as_the_page_says_and_then_everything_is_
     site.assert_healthy([fresh, spare, last])
     assert "10.78.0.101" in site.shell(spare, "ip address")
     assert site.shell(last, "totemctl files get /private/password") == "sesame"
-    assert "the API token is unknown" in site.shell(last, f'{PYTHON} -c "{LOGIN.format(secret)}" 2>&1', check=False)
+    login = f'{HOST_PYTHON} -c "{LOGIN.format(secret)}" 2>&1'
+    assert "the API token is unknown" in site.shell(last, login, check=False)
 
 
 def test_recovery_is_refused_while_nodes_answer_and_can_be_killed_and_repeated(make_site):

@@ -28,7 +28,7 @@ def slew(site, name, rate):
 
 def watch_quorum(site, name):
     output = "-p StandardOutput=append:/lab/out/quorum"
-    site.shell(name, f"systemd-run -p '{clients.ENVIRONMENT}' {output} {clients.COMMAND} quorum")
+    site.shell(name, f"systemd-run {output} {clients.COMMAND} quorum")
     site.wait("quorum is watched", lambda: read_reports(site.node(name).out / "quorum", 0))
     return lambda: read_reports(site.node(name).out / "quorum", 0)
 

@@ -9,7 +9,7 @@ Under tests/lab/on-debian13, the "real host" is Debian 13.
 
 from totemd_lab.booted.cluster import NETWORK, BootedCluster
 from totemd_lab.booted.hosts import NAMES, others
-from totemd_lab.booted.image import ROOT, WORK_TREE, Image
+from totemd_lab.booted.image import HOST_PYTHON, ROOT, WORK_TREE, Image
 from totemd_lab.booted.node import BootedNode
 
-__all__ = ["NAMES", "NETWORK", "ROOT", "WORK_TREE", "BootedCluster", "BootedNode", "Image", "others"]
+__all__ = ["HOST_PYTHON", "NAMES", "NETWORK", "ROOT", "WORK_TREE", "BootedCluster", "BootedNode", "Image", "others"]

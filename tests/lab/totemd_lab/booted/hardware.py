@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import struct
-import sys
 import sysconfig
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -17,7 +16,7 @@ from functools import cache
 from importlib import metadata
 from pathlib import Path
 
-from totemd_lab.booted.image import Image
+from totemd_lab.booted.image import INTERPRETER, Image
 from totemd_lab.places import LabError, Machine, Namespace, run
 from totemd_lab.scarcity import dissolve, find_controller
 from totemd_lab.waiting import wait_until
@@ -133,10 +132,12 @@ def _software(image: Image) -> list[str]:
         paths.update(_required_by("totemd", directory))
     unused = re.compile("test$|config-|site-packages")
     paths.update(path for path in Path(sysconfig.get_path("stdlib")).iterdir() if not unused.match(path.name))
-    programs = [f"{sys.base_prefix}/bin/python3", *filter(None, map(shutil.which, _PROGRAMS))]
-    modules = map(str, Path(sysconfig.get_config_var("DESTSHARED")).glob("*.so"))
+    programs = [str(INTERPRETER), *filter(None, map(shutil.which, _PROGRAMS))]
+    modules = map(str, Path(sysconfig.get_path("stdlib"), "lib-dynload").glob("*.so"))
     libraries = re.findall(r"(/\S+) \(0x", run(Machine(), ["ldd", *programs, *modules], check=False).stdout)
-    return sorted({os.path.realpath(path) for path in (*map(str, paths), *programs, *libraries)})
+    # The overlay has no links of a Python that is on another file system.
+    links = {str(path.parent.resolve() / path.name) for path in map(Path, libraries)}
+    return sorted(links | {os.path.realpath(path) for path in (*map(str, paths), *programs, *libraries)})
 
 
 def _required_by(name: str, directory: str) -> Iterator[Path]:

@@ -3,6 +3,7 @@
 import platform
 import shutil
 import site
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -41,6 +42,8 @@ _SHUTDOWN = {
 
 INSTALLED = next(Path(PYTHON).parents[1].glob("lib/python*/site-packages"), site.getsitepackages()[0])
 """The site-packages of the lab's daemons. If totemd is not installed there, the source tree is used."""
+
+INTERPRETER = Path(sys._base_executable).resolve()
 
 BOOT = """\
 set -e
@@ -95,6 +98,8 @@ if [ ! -e "$WORK/installed" ]; then
     [ ! -d lab/source/packaging/system-generators ] ||
         cp -r lab/source/packaging/system-generators usr/local/lib/systemd
     ln -sf /lab/bin/totemd /lab/bin/totemctl /lab/bin/totemd-files /lab/bin/totemd-services usr/local/sbin/
+    # pyenv's interpreter looks for this library in a home directory, which the units cannot see.
+    find lab/python/lib -maxdepth 1 -name 'libpython3*.so.*' -exec ln -sf /{} usr/lib/ \\;
     echo "$NAME" >etc/hostname
     : >"$WORK/installed"
 fi
@@ -129,13 +134,12 @@ exec unshare --cgroup sh -ec '
         /lib/systemd/systemd --unit=multi-user.target --log-target=journal --show-status=no'
 """
 
-WRAPPER = """\
-#!/bin/sh
-export PYTHONPATH=/lab/installed:/lab/source/src:/lab/source/protocol:/lab/packages PYTHONDONTWRITEBYTECODE=1
-# Where its library is elsewhere by its own account.
-export LD_LIBRARY_PATH=/lab/python/lib
-exec /lab/python/bin/python3 {program} "$@"
+HOST_PYTHON = "/lab/venv/bin/python3"
+"""The lab's Python on a booted host, with totemd and its libraries. /usr/bin/python3 is Debian's.
+
+It needs no environment variable, which would also reach the programs that totemd starts.
 """
+_IMPORT_PATH = ("/lab/installed", "/lab/source/src", "/lab/source/protocol", "/lab/packages")
 
 
 @dataclass(frozen=True)
@@ -183,5 +187,19 @@ def write_given(given: Path, corosync_conf: str, units: dict[str, str]) -> None:
     }
     for command, program in programs.items():
         path = given / "bin" / command
-        path.write_text(WRAPPER.format(program=program))
+        path.write_text(f'#!/bin/sh\nexec {HOST_PYTHON} {program} "$@"\n')
         path.chmod(0o755)
+    _write_virtual_environment(given / "venv")
+
+
+def _write_virtual_environment(directory: Path) -> None:
+    """Write HOST_PYTHON. The host has the interpreter's installation in /lab/python."""
+    packages = directory / f"lib/python3.{sys.version_info.minor}/site-packages"
+    packages.mkdir(parents=True)
+    (packages / "lab.pth").write_text("\n".join(_IMPORT_PATH))
+    # The hosts share the work tree.
+    (packages / "sitecustomize.py").write_text("import sys\nsys.dont_write_bytecode = True\n")
+    # Without the system's packages, Python would also ignore a test's usercustomize.py.
+    (directory / "pyvenv.cfg").write_text("home = /lab/python/bin\ninclude-system-site-packages = true\n")
+    (directory / "bin").mkdir()
+    (directory / "bin/python3").symlink_to(f"/lab/python/bin/{INTERPRETER.name}")

@@ -32,7 +32,6 @@ ExecStart=sh -c 'echo $$(date +%%s%%N) $$TOTEMD_FENCING_TOKEN >>/lab/out/service
 """,
     "writer.service": f"""\
 [Service]
-{clients.ENVIRONMENT}
 ExecStart={clients.COMMAND} write-and-lock
 StandardOutput=append:/lab/out/writer
 StandardError=journal

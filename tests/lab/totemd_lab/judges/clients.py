@@ -12,8 +12,7 @@ from contextlib import suppress
 
 from totemd.client import Files, TotemdClientError, blocking, open_files
 
-COMMAND = "/lab/python/bin/python3 -BP /lab/source/tests/lab/totemd_lab/judges/clients.py"
-ENVIRONMENT = "Environment=PYTHONPATH=/lab/source/src:/lab/packages LD_LIBRARY_PATH=/lab/python/lib"
+COMMAND = "/lab/venv/bin/python3 -P /lab/source/tests/lab/totemd_lab/judges/clients.py"
 DIRECTORY = "/load"
 INTERVAL_S = 0.05
 SLOW_INTERVAL_S = 0.2

@@ -17,7 +17,6 @@ _UNIT = """\
 [Unit]
 StartLimitIntervalSec=0
 [Service]
-{environment}
 ExecStart={command}
 StandardOutput=append:/lab/out/%N
 StandardError=journal
@@ -46,10 +45,7 @@ class WitnessedPair(BootedCluster):
 
     def __init__(self, stack: ExitStack, failure_timeout_s: float) -> None:
         self.failure_timeout_s = failure_timeout_s
-        units = {
-            f"{name}.service": _UNIT.format(environment=clients.ENVIRONMENT, command=command)
-            for name, command in _COMMANDS.items()
-        }
+        units = {f"{name}.service": _UNIT.format(command=command) for name, command in _COMMANDS.items()}
         super().__init__(NAMES, units)
         stack.enter_context(self)
         self.create_cluster(NODES, failure_timeout_s)
