@@ -1,18 +1,24 @@
 # Removal, purge and reinstallation, for the packages and for `make install`. `make deb` copies this file into the
-# packages' scripts. Nothing here may need Python: a new Python is the usual reason why apt removes totemd.
+# packages' scripts. Nothing here may need Python, which is gone by the time of a purge.
 # Any file of totemd may be missing, and any of its directories may be a link, a mount point or read-only.
 #
-# A host without totemd is still a node, and the others run its services. So only a purge ends its guards and firewall.
+# A host without totemd is still a node, and the others run its services. So its state, guards and firewall stay
+# until it has left. If the disk does not prove that, a purge leaves their deletion to the administrator.
 
 unit_settings=/etc/systemd/system
 guard_name=zz-totemd-service.conf
 libvirt_hook=/etc/libvirt/hooks/qemu.d/totemd
 runner_files=/run/totemd-services
+configuration=/etc/corosync/corosync.conf
+node_state=/var/lib/totemd
+replica=/var/lib/totemd-files/files.sqlite
+witness_state=/var/lib/totemd-witness
 firewall_state=/var/lib/totemd-firewall
 # These load and repair the last table without totemd.
 firewall_units="totemd-firewall-boot.service totemd-firewall.timer totemd-firewall.service"
 firewall_link=$unit_settings/sysinit.target.wants/totemd-firewall-boot.service
 stopped_by_removal=/var/lib/totemd.stopped
+deferred_purge=/var/lib/totemd.purge
 mount_table=/proc/self/mountinfo
 newline='
 '
@@ -111,7 +117,7 @@ Move their resources to other nodes, stop this node, and try again:
 A new release of the distribution needs a build for its Python (make deb): apt full-upgrade ./totemd*.deb
 END
     # corosync cannot run in a managed cluster.
-    if replaces_corosync && [ -x /usr/sbin/corosync ] && ! grep -Eqs '^\s*cluster_id\s*:' /etc/corosync/corosync.conf; then
+    if replaces_corosync && [ -x /usr/sbin/corosync ] && ! grep -Eqs '^\s*cluster_id\s*:' "$configuration"; then
         cat >&2 <<END
 Or keep this node in its cluster. Switch to corosync, and try again:
   totemctl replace-corosync --undo --now
@@ -187,8 +193,9 @@ stop_node() {
     totemd-files guard --undo 2>/dev/null || release_mount_point
 }
 
-# Print the enabled units that a removal has stopped, and forget them.
+# Print the enabled units that a removal has stopped, and forget the removal.
 take_stopped_units() {
+    rm -f "$deferred_purge" || true
     [ -e "$stopped_by_removal" ] || return 0
     for unit in $(sort -u "$stopped_by_removal"); do
         if ! runs "$unit" && systemctl --quiet is-enabled "$unit" 2>/dev/null; then
@@ -249,26 +256,73 @@ disable_command() {
     [ -z "$enabled" ] || printf 'systemctl disable%s\n' "$enabled"
 }
 
-# explain_removal BUILD_COMMAND PURGE_COMMAND UNIT_DIRECTORY
+# exists PATTERN
+exists() {
+    [ -e "$1" ]
+}
+
+# Print this node's id if corosync.conf marks it as leaving, as `cluster leave` and `node remove --force` do.
+leaving_nodeid() {
+    uuid=$(sed -n 's/^ *"uuid": "\([0-9a-f]*\)".*/\1/p' "$node_state/identity" 2>/dev/null) || return 0
+    awk -v own="uuid: $uuid" '
+        $1 == "nodeid:" { nodeid = $2 }
+        $1 " " $2 == own { is_own = 1 }
+        $1 " " $2 == "leaving: yes" { is_leaving = 1 }
+        $1 == "}" && is_own && is_leaving { print nodeid }
+        $1 == "}" { nodeid = is_own = is_leaving = "" }' "$configuration" 2>/dev/null || true
+}
+
+# Succeed only on proof. A node that was removed in its absence has none.
+has_left() {
+    if ! exists "$node_state/identity" && ! exists "$node_state"/ringid_*; then
+        # `cluster separate` moves the state aside, and the configuration last.
+        exists "$node_state"/separated-* && ! exists "$configuration"
+        return
+    fi
+    nodeid=$(leaving_nodeid)
+    [ -n "$nodeid" ] || return 1
+    exists "$replica" || return 0
+    # The mark comes first, and the shared files can depend on this replica until it no longer counts.
+    counted=$(grep -so '"counted": \[[0-9, ]\+\]' "$node_state/replicas") || return 1
+    ! echo "$counted" | grep -qw "$nodeid"
+}
+
+# Any part will do, because the others may be in another directory, or on a disk that is not mounted.
+has_been_a_node() {
+    exists "$node_state/identity" || exists "$node_state"/ringid_* || exists "$replica" ||
+        [ -n "$(guarded_units)" ] || has_firewall
+}
+
+# Print what this host may still be in a cluster: node, witness, or nothing.
+cluster_role() {
+    if has_been_a_node && ! has_left; then
+        echo node
+    elif exists "$witness_state"/*.record; then
+        echo witness
+    fi
+}
+
+# explain_removal PURGE_COMMAND UNIT_DIRECTORY
 explain_removal() {
     guarded=$(guarded_units | paste -sd ' ')
     [ -n "$guarded" ] || has_firewall || return 0
-    echo "totemd: removing totemd does not take this host out of its cluster. Until a purge, also after a reboot:"
+    echo "totemd: removing totemd does not take this host out of its cluster. Also after a reboot:"
     [ -z "$guarded" ] || printf '  these units cannot start here, because another node may run them: %s\n' "$guarded"
-    if [ -e "$firewall_state/table.nft" ] && [ -s "$3/totemd-firewall-boot.service" ]; then
+    if [ -e "$firewall_state/table.nft" ] && [ -s "$2/totemd-firewall-boot.service" ]; then
         echo "  the cluster's last firewall stays in force"
     elif has_firewall; then
-        echo "The cluster's firewall will not be loaded at the next boot, unless it has its unit in $3 and its table in $firewall_state."
+        echo "The cluster's firewall will not be loaded at the next boot, unless it has its unit in $2 and its table in $firewall_state."
     fi
     for record in "$runner_files"/*.resources; do
         [ -e "$record" ] || continue
         echo "Service $(basename "$record" .resources) may still run here: it is in maintenance, or did not stop."
     done
-    echo "To resume, install totemd again. A new Python needs a new build: $1"
+    echo "To resume, install totemd again."
     echo "To leave the cluster for good:"
     echo "  on another node: totemctl node remove NODE"
     disable_command | sed 's/^/  here: /'
-    echo "  here: $2"
+    echo "  here: $1"
+    [ -z "$(cluster_role)" ] || echo "  here: sh $deferred_purge"
 }
 
 # Print the services that have a mount or an enabled unit.
@@ -410,11 +464,12 @@ release_firewall() {
     delete_directories "$firewall_state" /run/totemd-firewall
 }
 
-# Keeps /etc/corosync, which corosync also uses.
-purge_node() {
+# delete_node UNIT_DIRECTORY: keeps /etc/corosync, which corosync also uses.
+delete_node() {
     release_guards
     release_supervisors
     release_firewall
+    delete_firewall_units "$1"
     delete_directories /var/lib/totemd /var/lib/totemd-files /var/lib/totemd-web /var/lib/totemd-alerts /var/log/totemd
     delete_directories /var/cache/totemd-web /var/lib/totemd-witness /var/lib/totemd-services
     rm -f "$stopped_by_removal"
@@ -436,4 +491,55 @@ purge_node() {
         chmod g-w /etc/corosync || true
         echo "totemd: keeping /etc/corosync: corosync also uses the configuration and key"
     fi
+    rm -f "$deferred_purge"
 }
+
+# finish_purge UNIT_DIRECTORY: what the deferred purge runs.
+finish_purge() {
+    if has_package || [ -h /usr/local/sbin/totemd ] || [ -e /usr/local/sbin/totemd ]; then
+        echo "totemd: nothing was deleted, because totemd is installed again. Purge it first." >&2
+        return 1
+    fi
+    delete_node "$1"
+    ! booted || systemctl daemon-reload
+}
+
+# defer_purge SOURCE UNIT_DIRECTORY: write a script, because a purge leaves no command, and cannot be repeated by apt.
+defer_purge() (
+    umask 077
+    rm -f "$deferred_purge"
+    sed -n '/^# Removal, purge and reinstallation/,/^# End of removal.sh/p' "$1" >"$deferred_purge" &&
+        grep -q '^# End of removal.sh' "$deferred_purge" &&
+        printf "set -e\nfinish_purge '%s'\n" "$2" >>"$deferred_purge"
+)
+
+# purge_node SOURCE UNIT_DIRECTORY: SOURCE is a file that contains the text of this one.
+purge_node() {
+    case $(cluster_role) in
+    node)
+        echo "totemd: this host may still be a node of a cluster, which can need its vote and its copy of the shared files."
+        echo "So the purge keeps its identity and that copy in /var/lib, its guards, its firewall and its enabled units."
+        departure="totemctl node remove NODE, or edit the corosync.conf of a ring configured by hand"
+        ;;
+    witness)
+        echo "totemd: this host may still be the witness of a cluster, which can need its vote."
+        echo "So the purge keeps all state of totemd, including $witness_state, and its enabled units."
+        departure="totemctl cluster witness remove"
+        ;;
+    *)
+        delete_node "$2"
+        return
+        ;;
+    esac
+    echo "To resume, install totemd again. If this host is gone for good, take it out on another node"
+    echo "($departure). Then delete what was kept:"
+    # A purge must work on a full disk.
+    if defer_purge "$1" "$2"; then
+        echo "  sh $deferred_purge"
+    else
+        rm -f "$deferred_purge" || true
+        echo "  cannot write $deferred_purge: repair that, then install and purge totemd again"
+    fi
+}
+
+# End of removal.sh

@@ -30,6 +30,14 @@ StandardOutput=append:/lab/out/write
 StandardError=journal
 """
 """A program that keeps using the released client."""
+ONLY_PACKAGES = """
+if [ -d /etc/tmpfiles.d ]; then
+    rm -rf /etc/tmpfiles.d /usr/local/sbin/totem* /usr/local/lib/systemd /usr/sbin/policy-rc.d /usr/lib/systemd/system/*
+fi
+rm /lab/bin/totem*
+SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/usr/lib/systemd/system
+"""
+"""Prepares a host without totemd, on which the units of packages outlast a reboot."""
 
 
 def ran(*argv: str | Path) -> str:

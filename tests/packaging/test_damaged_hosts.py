@@ -163,6 +163,8 @@ def test_a_running_node_on_other_disks_is_repaired_and_purged(debs_of, room, rel
     damage_with(machine, "no files")
     said = slowly(machine, "dpkg", "--purge", "totemd")
     assert "will not be loaded at the next boot" in said
+    assert has_table(machine)
+    said = room.shell("hake", re.search("^  (sh .*)", said, re.MULTILINE)[1])
     assert "/var/lib/totemd-services/shared" in said
     assert not has_table(machine)
     left = room.shell("hake", f"ls -A {' '.join(mounted)} | grep -v ^/").split()

@@ -16,6 +16,7 @@ import pytest
 from debs import (
     APT_INSTALL,
     INSTALL,
+    ONLY_PACKAGES,
     ROOT,
     WRITER,
     add_service_and_firewall,
@@ -120,14 +121,6 @@ rm -f /var/lib/dpkg/info/python3.*rm /var/lib/apt/lists/*_Packages*
 """Lets apt install another python3 without touching the files of the present one, or any other package."""
 BREAK_PYTHON = "mv /usr/bin/python3 /usr/bin/python3.away"
 REPAIR_PYTHON = "mv /usr/bin/python3.away /usr/bin/python3"
-ONLY_PACKAGES = """
-if [ -d /etc/tmpfiles.d ]; then
-    rm -rf /etc/tmpfiles.d /usr/local/sbin/totem* /usr/local/lib/systemd /usr/sbin/policy-rc.d /usr/lib/systemd/system/*
-fi
-rm /lab/bin/totem*
-SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/usr/lib/systemd/system
-"""
-"""Prepares a host without totemd, on which the units of packages outlast a reboot."""
 pytestmark = [
     pytest.mark.root,
     pytest.mark.systemd,
@@ -262,6 +255,8 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     third.must("sh", "-c", "! command -v totemctl && ls /var/lib/totemd/identity")
     assert "started what the removal had stopped" in third.must(*INSTALL, put(third, packages["totemd"]))
     wait_for_all(first)
+    third.must("totemctl", "files", "wait", "--no-mount")
+    third.must("totemctl", "cluster", "leave")
     third.must("dpkg", "--purge", "totemd")
     places = ("/etc", "/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/usr/share/man", "/var/lib", "/var/log")
     third.must("test", "!", "-e", "/usr/lib/totemd")

@@ -1,16 +1,22 @@
 """The shell code that keeps or releases guards and the firewall without Python. Other files here boot hosts for it."""
 
+import json
 import re
 import shutil
 import subprocess
+from functools import reduce
 from pathlib import Path
 
 import pytest
 
+from totemd.daemon.managed import replicas
 from totemd.firewall import fallback, nftables_unit, node
 from totemd.ha import host_files
 from totemd.host.state import DEFAULT_STATE_DIR
+from totemd.managed.editing.nodelist import mark_leaving
+from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.services.cluster_version import COMMITTED_FILE
+from totemd.witness import storage
 
 LIBRARY = Path(__file__).parents[2] / "packaging/removal.sh"
 MOUNT = r"srv-my\x2ddata.mount"
@@ -52,6 +58,8 @@ def call(tmp_path, monkeypatch):
     for unit, service in SERVICES.items():
         host_files.update(host_files.guard_path(unit), host_files.guard_text(service, unit, watched=True))
     paths = "unit_settings=$PWD runner_files=$PWD firewall_state=$PWD firewall_link=$PWD/link libvirt_hook=$PWD/hook"
+    paths += " configuration=$PWD/corosync.conf node_state=$PWD replica=$PWD/files.sqlite witness_state=$PWD"
+    paths += " deferred_purge=$PWD/purge stopped_by_removal=$PWD/stopped"
     return lambda command: shell(tmp_path, f". '{LIBRARY}'\n{paths}\n{SYSTEMCTL}\n{command}")
 
 
@@ -61,7 +69,7 @@ def call_booted(call, tmp_path):
     (tmp_path / "bin").mkdir()
     for program in ("basename", "cat", "grep", "rm", "sort"):
         (tmp_path / "bin" / program).symlink_to(shutil.which(program))
-    return lambda command: call(f"PATH=$PWD/bin stopped_by_removal=$PWD/stopped\n{UNIT_STATES}\n{command}")
+    return lambda command: call(f"PATH=$PWD/bin\n{UNIT_STATES}\n{command}")
 
 
 @pytest.mark.parametrize("state", ["active", "activating", "deactivating"])
@@ -169,23 +177,87 @@ def test_the_library_has_the_paths_that_python_writes():
 
 
 def test_a_removal_says_what_stays(call, tmp_path):
-    said = call("explain_removal build purge .")
+    said = call("explain_removal purge .")
     assert set(SERVICES) <= set(said.split())
     assert "firewall" not in said
     assert "may still run" not in said
-    disable, purge = re.findall("^  here: (.*)", said, re.MULTILINE)
+    disable, purge, finish = re.findall("^  here: (.*)", said, re.MULTILINE)
     assert call(disable).split() == ["disable", MOUNT, "web.service"]
-    assert purge == "purge"
+    assert (purge, finish) == ("purge", f"sh {tmp_path}/purge")
 
     call("release_guards")
-    assert call("explain_removal build purge .") == ""
+    assert call("explain_removal purge .") == ""
     (tmp_path / node.SCRIPT.name).touch()
-    assert "will not be loaded" in call("explain_removal build purge .")
+    assert "will not be loaded" in call("explain_removal purge .")
     (tmp_path / node.BOOT_UNIT).write_text("[Unit]")
     (tmp_path / host_files.ServiceFiles("db").resources.name).touch()
-    said = call("explain_removal build purge .")
+    said = call("explain_removal purge .")
     assert "last firewall stays" in said
     assert "Service db may still run here" in said
+
+
+def configuration(leaving):
+    """Return a corosync.conf with the nodes 1 and 12, of which `leaving` are marked."""
+    nodes = (
+        f"node {{\nnodeid: {nodeid}\nring0_addr: 192.0.2.{nodeid}\nuuid: {nodeid:032x}\n}}\n" for nodeid in (1, 12)
+    )
+    return reduce(mark_leaving, leaving, f"totem {{\nconfig_version: 1\n}}\nnodelist {{\n{''.join(nodes)}}}\n")
+
+
+def counting(*nodeids):
+    return {replicas.FILE: json.dumps({"cluster_id": "1", "counted": nodeids})}
+
+
+MEMBER = {
+    IDENTITY_FILE: Identity((1).to_bytes(16), bytes(32)).to_bytes().decode(),
+    "ringid_1": "",
+    "files.sqlite": "",
+    "corosync.conf": configuration([]),
+    **counting(1, 12),
+}
+LEFT = MEMBER | {"corosync.conf": configuration([1])} | counting(12)
+SEPARATED = {"separated-20270101-000000": "", "files.sqlite": ""}
+
+
+@pytest.mark.parametrize(
+    ("files", "role"),
+    [
+        pytest.param({}, "", id="never used"),
+        pytest.param({"corosync.conf": configuration([])}, "", id="only corosync has run"),
+        pytest.param(MEMBER, "node", id="member"),
+        pytest.param(MEMBER | counting(12), "node", id="member without a vote"),
+        pytest.param(LEFT, "", id="left"),
+        pytest.param(LEFT | {"files.sqlite": None, replicas.FILE: None}, "", id="left without a replica"),
+        pytest.param(LEFT | counting(1, 12), "node", id="the replica still counts"),
+        pytest.param(LEFT | counting(), "node", id="the store knew no replicas"),
+        pytest.param(LEFT | {replicas.FILE: None}, "node", id="the store has not reported"),
+        pytest.param(LEFT | {"corosync.conf": configuration([12])}, "node", id="another node leaves"),
+        pytest.param(LEFT | {"corosync.conf": None}, "node", id="corosync was purged"),
+        pytest.param(LEFT | {IDENTITY_FILE: "\0\0"}, "node", id="damaged identity"),
+        pytest.param({"ringid_1": ""}, "node", id="configured by hand"),
+        pytest.param({"files.sqlite": ""}, "node", id="the state is elsewhere"),
+        pytest.param({node.SCRIPT.name: ""}, "node", id="only the firewall"),
+        pytest.param(SEPARATED, "", id="separated"),
+        pytest.param(SEPARATED | {"corosync.conf": ""}, "node", id="half separated"),
+        pytest.param(SEPARATED | MEMBER | {"corosync.conf": None}, "node", id="joined again"),
+        pytest.param({"certificate.pem": ""}, "", id="former witness"),
+        pytest.param(LEFT | {f"01{storage.SUFFIX}": ""}, "witness", id="witness"),
+    ],
+)
+def test_a_host_counts_as_in_its_cluster_until_its_disk_proves_that_it_has_left(call, tmp_path, files, role):
+    call("release_guards")
+    for name, text in files.items():
+        if text is not None:
+            (tmp_path / name).write_text(text)
+    assert call("cluster_role").strip() == role
+
+
+@pytest.mark.parametrize("fault", ["", "deferred_purge=absent/purge", "source=/dev/null"])
+def test_a_purge_of_a_node_succeeds_and_names_only_a_complete_script(call, tmp_path, fault):
+    said = call(f"delete_node() {{ false; }}\nsource='{LIBRARY}'\n{fault}\npurge_node \"$source\" .")
+    assert (f"  sh {tmp_path}/purge\n" in said) == (tmp_path / "purge").exists() == (not fault)
+    call("take_stopped_units")
+    assert not (tmp_path / "purge").exists()
 
 
 def test_a_removal_keeps_the_firewall_whose_disk_is_not_mounted(call, tmp_path):
@@ -194,7 +266,7 @@ def test_a_removal_keeps_the_firewall_whose_disk_is_not_mounted(call, tmp_path):
     (tmp_path / "link").symlink_to(unit)
     call(f"save_firewall_units . && rm {unit} && restore_firewall_units .")
     assert unit.exists()
-    assert "will not be loaded" in call("explain_removal build purge .")
+    assert "will not be loaded" in call("explain_removal purge .")
 
 
 @pytest.mark.parametrize(

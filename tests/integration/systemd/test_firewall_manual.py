@@ -197,7 +197,9 @@ def test_faults_change_nothing_and_are_reported(site):
     site.shell("hake", "totemctl firewall set web.nft")
     site.shell("tope", "sh /lab/source/packaging/deb/totemd/prerm remove", check=False)
     assert site.has_open({WEB, SSH})
-    site.shell("tope", "rm /usr/local/sbin/totem* && sh /lab/source/packaging/deb/totemd/postrm purge")
+    site.shell("tope", "rm /usr/local/sbin/totem* && make -C /lab/source purge")
+    assert site.has_open({WEB, SSH})
+    site.shell("tope", "sh /var/lib/totemd.purge")
     assert site.has_no_trace("tope")
 
 
