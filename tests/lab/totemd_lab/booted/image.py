@@ -49,7 +49,7 @@ BOOT = """\
 set -e
 echo 0 >"$CGROUP/cgroup.procs"
 mkdir -p "$WORK/upper" "$WORK/work" "$WORK/root" "$WORK/volume"
-mount -t overlay lab -o "lowerdir=/,upperdir=$WORK/upper,workdir=$WORK/work" "$WORK/root"
+mount -t overlay lab -o "lowerdir=$LOWER,upperdir=$WORK/upper,workdir=$WORK/work" "$WORK/root"
 cd "$WORK/root"
 mkdir -p lab
 mount -t tmpfs -o mode=755 lab lab
@@ -156,6 +156,8 @@ class Image:
     """A directory that all hosts have as /lab/shared, like a shared disk."""
     own_hardware: bool = False
     """Whether each host has `Hardware`: it can then run short, and a power cut loses what was not flushed."""
+    root: Path = Path("/")
+    """The file system that each host's overlay starts from."""
 
 
 WORK_TREE = Image()

@@ -131,6 +131,7 @@ class BootedNode(Host):
                 "NODEID": str(self.nodeid),
                 "ENABLED": " ".join(enabled),
                 "CGROUP": str(self.cgroup),
+                "LOWER": str(self.image.root),
                 "WORK": str(self._layers),
                 "SOFTWARE": str(self._layers / "root") if self.hardware else "",
                 "GIVEN": str(self.given),
