@@ -114,15 +114,12 @@ check_daemon_unused() {
 totemd: nothing was stopped or removed, because this step would take the cluster's daemon away from: $users
 Move their resources to other nodes, stop this node, and try again:
   systemctl stop $(stop_order "$daemon" "$users")
-A new release of the distribution needs a build for its Python (make deb): apt full-upgrade ./totemd*.deb
 END
     # corosync cannot run in a managed cluster.
     if replaces_corosync && [ -x /usr/sbin/corosync ] && ! grep -Eqs '^\s*cluster_id\s*:' "$configuration"; then
         cat >&2 <<END
 Or keep this node in its cluster. Switch to corosync, and try again:
   totemctl replace-corosync --undo --now
-Afterwards install the new build, and switch back:
-  totemctl replace-corosync --now
 END
     fi
     return 1
@@ -186,7 +183,7 @@ stop_node() {
     else
         stop totemd
     fi
-    # Without Python, the daemon and the store keep restarting, and each restart pulls these in again.
+    # If their files are damaged, the daemon and the store keep restarting, and each restart pulls these in again.
     stop_runner
     stop totemd-web.path
     stop totemd-firewall.path

@@ -49,6 +49,7 @@ UNITS = ("totemd.service", "totemd-files.service", "totemd-quorum.service", "tot
 SERVICES = ("totemd.service", "totemd-files.service")
 NAMES = ("hake", "ling", "tope")
 PATIENCE_S = 30.0
+APT_REMOVE = ("apt-get", "remove", "--yes", "totemd")
 AS_NOBODY = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "env", "-i", "--chdir=/tmp")
 MODULES = """
 import pkgutil, sys
@@ -113,12 +114,6 @@ ExecStart=sleep infinity
 RequiredBy=corosync.service
 """
 """A unit with sbd's dependencies."""
-ONLY_TOTEMD_NEEDS_PYTHON = """
-sed -i -E '/^Package: totemd/,/^$/!{/^(Pre-Depends|Depends|Recommends|Breaks):.*python3/d}' /var/lib/dpkg/status
-rm -f /var/lib/dpkg/info/python3.*rm /var/lib/apt/lists/*_Packages*
-: >/var/lib/dpkg/info/python3.list
-"""
-"""Lets apt install another python3 without touching the files of the present one, or any other package."""
 BREAK_PYTHON = "mv /usr/bin/python3 /usr/bin/python3.away"
 REPAIR_PYTHON = "mv /usr/bin/python3.away /usr/bin/python3"
 pytestmark = [
@@ -358,30 +353,12 @@ def host_with_managers(room, packages, daemon, count=1):
     return machine
 
 
-def next_release(machine, packages):
-    """Return packages of the next Python and of a totemd for it, which have the present Python's files."""
-    python = machine.out / "python3"
-    (python / "DEBIAN").mkdir(parents=True)
-    fields = (
-        "Package: python3\nVersion: 3.99.0-1\nArchitecture: all\nMaintainer: lab <a@b.invalid>\nDescription: next\n"
-    )
-    (python / "DEBIAN/control").write_text(fields)
-    totemd = machine.out / "totemd"
-    ran("dpkg-deb", "--raw-extract", packages["newer"], totemd)
-    control = totemd / "DEBIAN/control"
-    control.write_text(re.sub(r"python3 \(>=.*?, python3 \(<<.*?\)", "python3 (>= 3.99~)", control.read_text()))
-    for tree in (python, totemd):
-        ran("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, f"{tree}.deb")
-    machine.must("sh", "-ec", ONLY_TOTEMD_NEEDS_PYTHON)
-    return "/lab/out/python3.deb", "/lab/out/totemd.deb"
-
-
 def refused_under_managers(machine, *command):
     """Check that the command fails and changes nothing. Return the commands that it advises."""
     units = ("totemd", "corosync", "totemd-files", "fencer", *proxmox.MANAGERS)
 
     def state():
-        versions = machine.must("dpkg-query", "-W", "-f", "${Version} ${db:Status-Status}\n", "totemd*", "python3")
+        versions = machine.must("dpkg-query", "-W", "-f", "${Version} ${db:Status-Status}\n", "totemd*")
         return versions, [machine.property(unit, "MainPID") for unit in units]
 
     before = state()
@@ -394,12 +371,9 @@ def refused_under_managers(machine, *command):
 
 @pytest.mark.corosync
 @pytest.mark.parametrize("daemon", ["totemd", "corosync"])
-def test_a_new_python_waits_until_the_managers_are_stopped(packages, room, daemon):
+def test_a_removal_waits_until_the_managers_are_stopped(packages, room, daemon):
     machine = host_with_managers(room, packages, daemon)
-    python, totemd = next_release(machine, packages)
-    # apt removes totemd, because it needs the old Python.
-    advice = refused_under_managers(machine, *APT_INSTALL, python)
-    assert refused_under_managers(machine, *APT_INSTALL, python, totemd) == advice
+    advice = refused_under_managers(machine, *APT_REMOVE)
     assert refused_under_managers(machine, "dpkg", "--purge", "--force-depends", "totemd") == advice
     if daemon == "corosync":
         refused_under_managers(machine, "apt-get", "remove", "--yes", "totemd-corosync")
@@ -407,27 +381,23 @@ def test_a_new_python_waits_until_the_managers_are_stopped(packages, room, daemo
 
     room.shell(machine.name, advice[0])
     assert proxmox.take_reports(machine) == proxmox.SAFE_STOP
-    machine.must(*APT_INSTALL, python, totemd)
-    machine.must("systemctl", "start", daemon, *proxmox.MANAGERS[::-1])
-    assert proxmox.take_reports(machine) == proxmox.SAFE_START
-    machine.must("totemctl", "cluster", "wait-quorum", "--timeout", "20")
+    machine.must(*APT_REMOVE)
 
 
 @pytest.mark.corosync
-def test_corosync_keeps_the_node_in_its_cluster_during_a_major_upgrade(packages, room):
+def test_corosync_keeps_the_node_in_its_cluster_after_a_removal(packages, room):
     machine = host_with_managers(room, packages, "corosync", count=3)
     for number in (2, 3):
         room.boot(number, 3, {}, ["totemd.service"])
     room.wait_formed(quorate=True)
-    python, totemd = next_release(machine, packages)
-    _, to_corosync, to_totemd = refused_under_managers(machine, *APT_INSTALL, python)
+    _, to_corosync = refused_under_managers(machine, *APT_REMOVE)
     room.shell(machine.name, to_corosync, timeout_s=100)
     corosync = machine.property("corosync", "MainPID")
-    machine.must(*APT_INSTALL, python)
+    machine.must(*APT_REMOVE)
     machine.must("sh", "-c", "! command -v totemctl")
-    machine.must(*APT_INSTALL, totemd)
+    machine.must(*APT_INSTALL, put(machine, packages["totemd"]))
     assert machine.property("corosync", "MainPID") == corosync != "0"
-    room.shell(machine.name, to_totemd, timeout_s=100)
+    room.shell(machine.name, "totemctl replace-corosync --now", timeout_s=100)
     room.wait_formed(quorate=True)
     assert proxmox.take_reports(machine) == (proxmox.SAFE_STOP + proxmox.SAFE_START) * 2
 

@@ -103,16 +103,13 @@ def write_hook(directory, library):
     ("plan", "is_checked"),
     [
         ("totemd 0.5.0 > - **REMOVE**", True),
-        ("python3 3.11.2-1+b1 < 3.13.5-1 /var/cache/apt/archives/python3.deb", True),
-        ("python3-minimal 3.13.5-1 < 3.14.0-1 /a directory/python3-minimal.deb", True),
-        ("python3 3.11.2-1 < 3.11.9-1 /var/cache/apt/archives/python3.deb", False),
-        ("python3 - < 3.13.5-1 /another root/python3.deb", False),
+        ("python3 3.11.2-1+b1 < 3.13.5-1 /var/cache/apt/archives/python3.deb", False),
         ("totemd-corosync 0.5.0 > - **REMOVE**", True),
         ("totemd 0.5.0 < 0.6.0 /root/totemd.deb", False),
         ("totemd-patroni 0.5.0 > - **REMOVE**", False),
     ],
 )
-def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_checked):
+def test_apt_is_stopped_only_for_a_removal(tmp_path, plan, is_checked):
     hook = write_hook(tmp_path, "check_daemon_unused() { false; }\nreplaces_corosync() { true; }\n")
     text = f"VERSION 2\nAPT::Architecture=amd64\n\n{plan}\nvim 1 < 2 **CONFIGURE**\n"
     assert subprocess.run([hook], input=text, text=True, check=False).returncode == is_checked
