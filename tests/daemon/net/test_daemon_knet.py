@@ -24,7 +24,7 @@ def test_a_compression_without_its_package_is_refused_with_what_to_install(
     monkeypatch.setitem(sys.modules, MODULES[package], None)
     configuration = small_configuration("127.0.0.1", transport="knet", totem=f"knet_compression_model: {model}")
     where = re.escape(f'corosync.conf:5: totem.knet_compression_model: "{model}" compression')
-    with pytest.raises(ConfigError, match=rf"^{where} needs .*pip install .* {package}\)"):
+    with pytest.raises(ConfigError, match=rf"^{where} needs .*LIBRARIES={package} .*pip install {package}\)"):
         with_key(configuration)
 
 

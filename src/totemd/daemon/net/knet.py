@@ -5,7 +5,6 @@ Imported only for knet.
 
 import os
 import stat
-import sysconfig
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -102,8 +101,8 @@ def _check_compression(configuration: Configuration, model: str) -> None:
     except ImportError:
         package, key = PACKAGES[model], "totem.knet_compression_model"
         text = (
-            f'"{model}" compression needs the Python package {package}; install it (pip install --target '
-            f"{sysconfig.get_path('platlib')} {package}), or use zlib"
+            f'"{model}" compression needs the Python package {package}; use zlib, or add LIBRARIES={package} to '
+            f"make deb, make install or make image (in a virtual environment: pip install {package})"
         )
         line = dict(configuration.lines).get(key, 0)
         raise ConfigError(text, file=configuration.file, line=line, key=key) from None
