@@ -1,7 +1,9 @@
-"""Debian's Patroni and PyPI's with the driver's wheel, and etcd to compare it with."""
+"""Debian's Patroni on Debian's Python, and PyPI's on that of the tests, with the driver. etcd serves for comparison."""
 
 import shutil
 import subprocess
+import sys
+import sysconfig
 import tempfile
 import zipfile
 from importlib.util import find_spec
@@ -20,27 +22,42 @@ def debian():
     """The files of Debian's patroni, etcd-server and PostgreSQL, where any user can read them."""
     subprocess.run([ROOT / "tests/lab/fetch-debs", "patroni"], check=True, timeout=200)
     with tempfile.TemporaryDirectory(prefix="totemd-patroni-") as tree:
-        for name in ("patroni", "etcd-server", "postgresql-*[0-9]"):
+        for name in ("patroni", "python3-*", "libpq5", "etcd-server", "postgresql-*[0-9]"):
             for package in (ROOT / "build/debs/patroni").glob(f"{name}_*.deb"):
                 subprocess.run(["dpkg-deb", "--extract", package, tree], check=True)
         yield Path(tree)
 
 
 @pytest.fixture(scope="module")
-def installed(debian):
-    """A directory for each Patroni, with the driver's wheel unpacked over it."""
+def system_python(debian):
+    """The directory through which other Pythons import the client, with the work tree as the current release."""
+    home = debian / "usr/lib/totemd"
+    packages = Path(sysconfig.get_path("purelib", "posix_prefix", {"base": home / "current"}))
+    packages.mkdir(parents=True)
+    for name in ("totemd", "msgpack"):
+        (packages / name).symlink_to(Path(find_spec(name).origin).parent)
+    (home / "system-python").mkdir()
+    shutil.copy(ROOT / "packaging/system_python.py", home / "system-python/__init__.py")
+    return home / "system-python"
+
+
+@pytest.fixture(scope="module")
+def installed(debian, system_python):
+    """The command that starts the Python of each Patroni, over which the driver's wheel is unpacked."""
     (wheel,) = WheelBuilder(str(ROOT / "drivers/patroni")).build(directory=str(debian), versions=["standard"])
-    sources = {
-        "debian": debian / "usr/lib/python3/dist-packages/patroni",
-        "pypi": Path(find_spec("patroni").origin).parent,
-    }
-    found = {name: debian / name for name in sources}
+    packaged, pypi = debian / "usr/lib/python3/dist-packages", debian / "pypi"
+    (packaged / "totemd").symlink_to(system_python)
+    shutil.copytree(Path(find_spec("patroni").origin).parent, pypi / "patroni")
     with zipfile.ZipFile(wheel) as archive:
         assert [name for name in archive.namelist() if ".dist-info/" not in name] == ["patroni/dcs/totemd.py"]
-        for name, source in sources.items():
-            shutil.copytree(source, found[name] / "patroni")
-            archive.extractall(found[name])
-    return found
+        archive.extractall(packaged)
+        archive.extractall(pypi)
+    # The tree has libpq if this host lacks it.
+    libraries = ":".join(map(str, debian.glob("usr/lib/*-linux-*")))
+    return {
+        "debian": ["env", f"PYTHONPATH={packaged}", f"LD_LIBRARY_PATH={libraries}", "/usr/bin/python3"],
+        "pypi": ["env", f"PYTHONPATH={pypi}", f"LD_LIBRARY_PATH={libraries}", sys.executable],
+    }
 
 
 @pytest.fixture(scope="module")

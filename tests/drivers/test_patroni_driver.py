@@ -1,10 +1,9 @@
 """The driver's wheel in Debian's Patroni and in PyPI's, on real daemons, compared with Patroni's driver for etcd."""
 
 import json
-import os
+import re
 import signal
 import subprocess
-import sys
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +17,7 @@ from totemd.client import open_files
 from totemd.testing import Cluster
 from totemd_lab.waiting import wait_until
 
+ROOT = Path(__file__).parents[2]
 TTL_S = 5
 RETRY_S = 2
 
@@ -40,12 +40,10 @@ def cluster(running):
 
 
 class Member:
-    def __init__(self, stack, patroni, config):
-        command = [sys.executable, Path(__file__).with_name("patroni_member.py"), json.dumps(config)]
+    def __init__(self, stack, python, config):
+        command = [*python, Path(__file__).with_name("patroni_member.py"), json.dumps(config)]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        self.process = stack.enter_context(
-            subprocess.Popen(command, env=os.environ | {"PYTHONPATH": str(patroni)}, **pipes)
-        )
+        self.process = stack.enter_context(subprocess.Popen(command, **pipes))
         stack.callback(self.process.kill)
 
     def __call__(self, *call):
@@ -72,6 +70,22 @@ def start(request, installed, cluster):
     start_member.directory = f"/service/{scope}"
     with ExitStack() as stack:
         yield start_member
+
+
+@pytest.mark.installs
+def test_a_patroni_from_pypi_works_on_debians_python_as_the_manual_says(tmp_path, system_python, cluster):
+    (commands,) = re.findall(r"(?s)```sh\n(.*?)```", (ROOT / "docs/postgresql.md").read_text())
+    commands = commands.replace("/opt/patroni", str(tmp_path)).replace("/usr/lib/totemd", str(system_python.parent))
+    subprocess.run(["/usr/bin/python3", "-m", "venv", tmp_path], check=True)
+    subprocess.run([tmp_path / "bin/pip", "install", "--quiet", "patroni[psycopg2-binary]<6"], check=True)
+    subprocess.run(["sh", "-ec", commands], cwd=ROOT, check=True)
+    config = {"name": "a", "scope": uuid.uuid4().hex, "ttl": TTL_S, "retry_timeout": RETRY_S, "loop_wait": 1}
+    config["totemd"] = {"socket": str(cluster.nodes[0].files_socket)}
+    with ExitStack() as stack:
+        member = Member(stack, [tmp_path / "bin/python"], config)
+        assert member.leader() is None
+        assert member("acquire")
+        assert member.leader() == "a"
 
 
 def random_call(random, number, is_leader):

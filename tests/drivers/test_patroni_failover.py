@@ -34,11 +34,12 @@ pytestmark = [pytest.mark.root, pytest.mark.realtime, pytest.mark.long, pytest.m
 class Server:
     """A Patroni with its PostgreSQL, neither of which runs as root."""
 
-    def __init__(self, stack, patroni, binaries, config):
+    def __init__(self, stack, python, binaries, config):
         self.home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-pg-")))
         shutil.chown(self.home, USER)
         self.data, self.port, self.api = self.home / "data", reserve_port(), f"127.0.0.1:{reserve_port()}"
-        self.environment = {"PYTHONPATH": str(patroni), "HOME": str(self.home), "PATH": os.defpath}
+        self.command = [*python, "-m", "patroni", "config.yml"]
+        self.environment = {"HOME": str(self.home), "PATH": os.defpath}
         timing = {"ttl": TTL_S, "loop_wait": 1, "retry_timeout": RETRY_S}
         config["bootstrap"] = {"dcs": timing | {"synchronous_mode": True}, "initdb": ["no-sync"]}
         config["restapi"] = {"listen": self.api, "connect_address": self.api}
@@ -58,8 +59,7 @@ class Server:
         stack.callback(self.crash)
 
     def start(self):
-        command = [sys.executable, "-m", "patroni", "config.yml"]
-        self.patroni = subprocess.Popen(command, env=self.environment, cwd=self.home, user=USER)
+        self.patroni = subprocess.Popen(self.command, env=self.environment, cwd=self.home, user=USER)
 
     def kill_patroni(self):
         self.patroni.kill()

@@ -31,6 +31,14 @@ def assert_stayed_primary(site, primary, since):
     assert {is_primary for *_, is_primary in site.observed(primary, "role", since)} == {True}
 
 
+def check_python(site):
+    """Check that Patroni runs on Debian's Python, with Debian's msgpack on the one server that has it."""
+    for node in NODES:
+        process = "/proc/" + site.shell(node, "systemctl show --value --property=MainPID patroni").strip()
+        assert site.shell(node, f"readlink {process}/exe") == site.shell(node, "readlink -f /usr/bin/python3")
+        assert ("/dist-packages/msgpack/" in site.shell(node, f"cat {process}/maps")) == (node == NODES[0])
+
+
 def check_rights(site):
     for command in ("get /patroni/main/config", "put /patroni/main/failover", "mv /patroni /other"):
         assert "may not" in site.shell("hake", f"runuser -u nobody -- totemctl files {command}", check=False)
@@ -109,6 +117,7 @@ def test_no_fault_loses_a_transaction_or_makes_two_primaries(tmp_path):
         stack.callback(site.save_journals, tmp_path)
         site.start_database()
         site.add_address()
+        check_python(site)
         check_rights(site)
         switch_over(site)
         for fault in (faults.powered_off, faults.cut_off):

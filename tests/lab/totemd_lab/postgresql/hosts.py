@@ -52,7 +52,7 @@ rm -rf /etc/apt/sources.list.d/* /etc/apt/apt.conf.d/* /var/lib/apt/lists/*
 echo 'deb [trusted=yes] file:/lab/out/patroni ./' >/etc/apt/sources.list
 echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf
 apt-get update -qq
-dpkg-query -Wf '${Package}\\n' | grep -Ex 'postgresql(-common)?|patroni|etcd-server' | xargs -r apt-get purge
+dpkg-query -Wf '${Package}\\n' | grep -Ex 'postgresql(-common)?|patroni|etcd-server|python3-msgpack' | xargs -r apt-get purge
 apt-get install totemd
 """
 _UNATTENDED = "set -e; export DEBIAN_FRONTEND=noninteractive; "
@@ -84,6 +84,10 @@ class Database(BootedCluster):
         for host in self.nodes:
             host.add_fuse()
             host.provide("patroni")
+            if host.name == NODES[0]:
+                # The other server's Patroni then gets the msgpack of totemd's package, as plain Python.
+                host.provide("python", only="python3-msgpack")
+                shutil.copytree(host.out / "python", host.out / "patroni", dirs_exist_ok=True)
             shutil.copytree(packages, host.out / "patroni", dirs_exist_ok=True)
             self.slowly(host.name, _INSTALL)
         self.create_cluster(NODES, FAILURE_TIMEOUT_S)
