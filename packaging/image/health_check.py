@@ -1,4 +1,4 @@
-#!/usr/bin/python3 -IS
+#!/opt/totemd/bin/python3 -IS
 """`totemd-health`, the image's health check: exit with 0 if each program that should run answers, and else with 1.
 
 It also exits with 1 for a minute after the store or the web UI has ended by itself.

@@ -72,7 +72,7 @@ def wait_for_web(host):
 def check_page(host, text):
     wait_for_web(host)
     link = json.loads(ctl(host, "web login --json"))["link"]
-    look = f"docker exec sea python -c {shlex.quote(LOOK)} '{link}'"
+    look = f"docker exec sea python3 -c {shlex.quote(LOOK)} '{link}'"
     wait(f"'{text}' on the page", lambda: text in host.attempt(look).stdout)
 
 
@@ -183,6 +183,8 @@ def test_a_plain_ring_runs_only_what_was_asked_for(hosts, image):
         assert is_healthy(host)
         assert not pids(host, STORE)
     ctl(second, "cpg send chat hello")
+    pythons = first.shell("docker exec sea find /usr/bin /usr/local /opt -name 'python3*' -prune").split()
+    assert sorted(pythons) == ["/opt/totemd/bin/python3", "/opt/totemd/lib/python3.15"]
     assert_locked(first.shell("docker exec sea sh -c 'ls /opt/totemd/lib/*/site-packages'"))
     assert ("(compiled)" in first.shell(f"{RUN.partition(' --volume')[0]} --rm {image} --version")) == (
         os.environ.get("COMPILE") != "0"

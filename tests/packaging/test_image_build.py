@@ -64,12 +64,12 @@ def test_the_first_working_builder_is_used(build: Callable[..., subprocess.Compl
 
 
 def test_options_are_passed_to_the_builder(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
-    result = build(
-        "docker", "buildah", IMAGE_TOOL="buildah", IMAGE="a/b:c", BASE="x/y", COMPILE="1", IMAGE_ARGS="--one --two 3"
-    )
+    arguments = {"BASE": "x/y", "BUILD_BASE": "x/z", "COMPILE": "1", "LIBRARIES": "lz4"}
+    result = build("docker", "buildah", IMAGE_TOOL="buildah", IMAGE="a/b:c", IMAGE_ARGS="--one --two 3", **arguments)
     assert called(result) == (
         "buildah build --format docker --layers=false --tag a/b:c --file Dockerfile"
-        " --build-arg BASE=x/y --build-arg COMPILE=1 --one --two 3 ."
+        " --build-arg BASE=x/y --build-arg BUILD_BASE=x/z --build-arg COMPILE=1 --build-arg LIBRARIES=lz4"
+        " --one --two 3 ."
     )
 
 

@@ -9,6 +9,7 @@ import shlex
 import shutil
 import ssl
 import subprocess
+import sys
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -121,7 +122,7 @@ def unpack_podman() -> None:
 
 
 def build_image(source: Path, name: str, *, compiled: bool) -> None:
-    """Build the image of a source tree with that tree's own script, on a base from the Debian archive."""
+    """Build the image of a source tree with that tree's own script, on bases from the Debian archive."""
     # apt and pip reach their servers as they do on this machine.
     arguments = ["--network=host", "--isolation=chroot", "--volume=/run/home/apt.conf:/etc/apt/apt.conf.d/99host:ro"]
     if certificates := os.environ.get("PIP_CERT") or ssl.get_default_verify_paths().cafile:
@@ -129,11 +130,11 @@ def build_image(source: Path, name: str, *, compiled: bool) -> None:
     if "PIP_INDEX_URL" in os.environ:
         arguments.append("--build-arg=PIP_INDEX_URL")
     script = f"""
-        export IMAGE_TOOL=podman IMAGE={name} BASE={BASE} COMPILE={compiled:d}
-        export IMAGE_ARGS={shlex.quote(" ".join(arguments))}
+        export IMAGE_TOOL=podman IMAGE={name} BASE={BASE} BUILD_BASE={BASE}-python COMPILE={compiled:d}
+        export PYTHON={shlex.quote(sys.executable)} IMAGE_ARGS={shlex.quote(" ".join(arguments))}
         apt-config dump Acquire::Check-Valid-Until Acquire::Check-Date Acquire::http >/run/home/apt.conf
         mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-        podman image exists $BASE || {ROOT}/packaging/image/make-base $BASE bookworm "$mirror"
+        podman image exists $BUILD_BASE || {ROOT}/packaging/image/make-base $BASE bookworm "$mirror"
         {source}/packaging/image/build
         podman image prune --force --filter until=24h
     """
