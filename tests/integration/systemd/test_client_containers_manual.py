@@ -36,7 +36,7 @@ cp -L --parents $python /bin/sh $linked /lib/$(uname -m)-*/libgcc_s.so.1 .
 ln -s $python usr/bin/python3
 printf '#!/bin/sh\\nexec python3 $(echo /wheels/pip-*)/pip "$@" --no-compile --no-index -f /wheels\\n' >usr/bin/pip
 chmod +x usr/bin/pip
-tar -c . | docker import --change 'ENV PATH=/usr/bin:/bin' - docker.io/library/python:3-slim
+tar -c . | docker import --change 'ENV PATH=/usr/bin:/bin' - docker.io/library/python:3.15-slim
 rm -r /srv/base
 """
 WRITE = "from totemd.client import open_files; open_files().put('/shop/note', b'')"
