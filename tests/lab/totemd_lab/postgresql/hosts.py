@@ -52,7 +52,8 @@ rm -rf /etc/apt/sources.list.d/* /etc/apt/apt.conf.d/* /var/lib/apt/lists/*
 echo 'deb [trusted=yes] file:/lab/out/patroni ./' >/etc/apt/sources.list
 echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf
 apt-get update -qq
-dpkg-query -Wf '${Package}\\n' | grep -Ex 'postgresql(-common)?|patroni|etcd-server|python3-msgpack' | xargs -r apt-get purge
+dpkg-query -Wf '${Package}\\n' | grep -Ex 'postgresql(-common)?|patroni|etcd-server|python3-msgpack' |
+    xargs -r apt-get purge
 apt-get install totemd
 """
 _UNATTENDED = "set -e; export DEBIAN_FRONTEND=noninteractive; "
