@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from totemd_lab.booted.image import INSTALLED, ROOT
+from totemd_lab.booted.image import INSTALLED, INTERPRETER, ROOT
 from totemd_lab.booted.watchdog import DETECTOR, HARDWARE
 from totemd_lab.kernels import relays
 from totemd_lab.places import PYTHON, LabError, Machine, run
@@ -65,7 +65,7 @@ _WRITER_UNIT = """\
 [Unit]
 RequiresMountsFor=/srv/%i
 [Service]
-ExecStart=python3 -IS /lab/writer.py /srv/%i/lines
+ExecStart=/opt/totemd/bin/python3 -IS /lab/writer.py /srv/%i/lines
 StandardOutput=file:/dev/vport0p3
 StandardError=journal
 """
@@ -130,17 +130,18 @@ def build_image(directory: Path) -> Image:
 
 
 def _install_totemd(root: Path) -> None:
-    _in(root, "python3 -m venv --without-pip /opt/totemd")
-    (packages,) = root.glob("opt/totemd/lib/python*/site-packages")
-    if not Path(INSTALLED, "totemd").is_dir() or Path(INSTALLED).parent.name != packages.parent.name:
-        raise LabError(
-            f"needs totemd installed for {packages.parent.name}: remove .venv-compiled, and run make test-kernels"
-        )
+    """Like packaging/bundle, but with the packages that are already compiled."""
+    if not Path(INSTALLED, "totemd").is_dir():
+        raise LabError("needs an installed totemd in TOTEMD_LAB_PYTHON: run make test-kernels")
+    release = root / "opt/totemd"
+    run(Machine(), [str(INTERPRETER), "-I", str(ROOT / "packaging/carry_python.py"), str(release)], timeout_s=60)
+    (packages,) = release.glob("lib/python*/site-packages")
     shutil.copytree(INSTALLED, packages, ignore=shutil.ignore_patterns("pip", "*.pth"), dirs_exist_ok=True)
+    run(Machine(), [str(INTERPRETER), "-I", str(ROOT / "packaging/carry_libraries.py"), str(release)], timeout_s=60)
     for command in Path(PYTHON).parent.glob("totem*"):
-        _write(root / "usr/sbin" / command.name, f"#!/opt/totemd/bin/python\n{command.read_text()}", 0o755)
+        _write(root / "usr/sbin" / command.name, f"#!/opt/totemd/bin/python3\n{command.read_text()}", 0o755)
     run(Machine(), ["env", f"DESTDIR={root}", str(ROOT / "packaging/install")])
-    _in(root, "systemd-sysusers && python3 -m compileall -q /opt/totemd/lib")
+    _in(root, "systemd-sysusers && /opt/totemd/bin/python3 -m compileall -q /opt/totemd/lib")
 
 
 def _install_lab(root: Path) -> None:
