@@ -12,7 +12,7 @@ from totemd.knet.packets import PACKET_SIZE_MAX
 MODELS: Final = ("none", "zlib", "lz4", "lz4hc", "lzo2", "lzma", "bzip2", "zstd")
 """The values of `totem.knet_compression_model`, indexed by their code in datagrams."""
 
-PACKAGES: Final = {"lz4": "lz4", "lz4hc": "lz4", "lzo2": "python-lzo", "zstd": "zstandard"}
+PACKAGES: Final = {"lz4": "lz4", "lz4hc": "lz4", "lzo2": "python-lzo"}
 """The Python package to install for each compression algorithm that the standard library lacks."""
 
 THRESHOLD_DEFAULT: Final = 100
@@ -100,20 +100,16 @@ class _Bzip2:
 
 class _Zstd:
     def __init__(self) -> None:
-        self._zstd = importlib.import_module("zstandard")
-        self._decompressor = self._zstd.ZstdDecompressor()
+        from compression import zstd
+
+        self._compress = zstd.compress
+        self._decompressor = zstd.ZstdDecompressor
 
     def compress(self, data: bytes, level: int) -> bytes:
-        made: bytes = self._zstd.ZstdCompressor(level=level).compress(data)
-        return made
+        return self._compress(data, level)
 
     def expand(self, data: bytes) -> bytes:
-        # The library allocates the size that the frame declares, regardless of max_output_size.
-        size = self._zstd.get_frame_parameters(data).content_size
-        if size != self._zstd.CONTENTSIZE_UNKNOWN and size > PACKET_SIZE_MAX:
-            raise ValueError(f"the packet decompresses to {size} bytes, more than {PACKET_SIZE_MAX}")
-        made: bytes = self._decompressor.decompress(data, max_output_size=PACKET_SIZE_MAX)
-        return made
+        return _expand(self._decompressor(), data)
 
 
 class _Lz4:

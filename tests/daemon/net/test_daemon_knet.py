@@ -14,7 +14,7 @@ from worlds.small_configuration import small_configuration
 
 pytestmark = pytest.mark.realtime
 
-MODULES = {"lz4": "lz4.block", "python-lzo": "lzo", "zstandard": "zstandard"}
+MODULES = {"lz4": "lz4.block", "python-lzo": "lzo"}
 
 
 @pytest.mark.parametrize(("model", "package"), PACKAGES.items())
@@ -28,7 +28,7 @@ def test_a_compression_without_its_package_is_refused_with_what_to_install(
         with_key(configuration)
 
 
-@pytest.mark.parametrize("model", ["none", "zlib", "lzma", "bzip2"])
+@pytest.mark.parametrize("model", ["none", "zlib", "lzma", "bzip2", "zstd"])
 def test_builtin_compression_needs_no_package(model: str) -> None:
     configuration = small_configuration("127.0.0.1", transport="knet", totem=f"knet_compression_model: {model}")
     assert with_key(configuration) == configuration

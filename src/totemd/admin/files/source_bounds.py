@@ -12,10 +12,10 @@ import re
 import sys
 import tarfile
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from importlib import import_module
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Any, Final, cast
+lazy from compression import zstd
 
 from totemd.admin.errors import CommandError
 from totemd.files.core.state import LIMITS_MAX
@@ -148,9 +148,7 @@ def _decompressed(file: IO[bytes]) -> IO[bytes] | io.BufferedIOBase:
     if magic.startswith((b"\xfd7zXZ", b"\x5d\0\0\x80", b"\x5d\0\0\0")):
         return lzma.LZMAFile(file)
     if magic.startswith(b"\x28\xb5\x2f\xfd"):
-        # Python has it from 3.14 on.
-        with suppress(ImportError):
-            return cast("IO[bytes]", import_module("compression.zstd").ZstdFile(file))
+        return zstd.ZstdFile(file)
     return file
 
 
