@@ -126,8 +126,8 @@ def test_a_forked_child_can_use_an_async_client_in_its_own_loop(lonely):
             async with t.open_files_async() as files, files.lock("web") as lock:
                 if not (child := os.fork()):
                     asyncio.run(in_child(files, lock))
-                    # sys.exit leaves the blocks in the parent's loop, which Python 3.14 does not run in a child.
-                    (sys.exit if sys.version_info < (3, 14) else os._exit)(0)
+                    # sys.exit would leave the blocks in the parent's loop, which Python does not run in a child.
+                    os._exit(0)
                 assert succeeded(child)
                 assert (await files.get("/a")).data == b"child"
                 assert [one.token for one in await files.locks()] == [lock.token]

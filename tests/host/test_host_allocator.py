@@ -61,7 +61,7 @@ keep_memory(48 << 20)
 reserve_huge_pages(40 << 20)
 for line in open("/proc/self/smaps"):
     if not line.split()[0].endswith(":"):
-        # Python 3.15 asks for huge pages for its own arenas, which lie elsewhere.
+        # Python asks for huge pages for its own arenas, which lie elsewhere.
         is_heap = "[heap]" in line
     elif line.startswith("Rss:"):
         resident_kib = line.split()[1]

@@ -26,7 +26,7 @@ from totemd_lab.places import BOUND_TO_US, PYTHON, SLOWNESS
 
 PROGRAM = Path(__file__).with_name("client_program.py")
 QUIET_FORK = "-Wignore:This process (pid=:DeprecationWarning"
-"""Python 3.12 warns of a fork in a process with threads."""
+"""Python warns of a fork in a process with threads."""
 NOBODY = 65534
 USERS = (0, NOBODY) if os.geteuid() == 0 else (os.geteuid(),)
 STYLES = ("blocking", "asyncio", "trio")

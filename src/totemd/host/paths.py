@@ -1,7 +1,7 @@
 """Tests of paths that tell "it is not there" from "that is unknown".
 
-After any error, `Path.glob` finds nothing from Python 3.12 on, and `Path.exists` and its relatives answer False from
-3.14 on. The state on a failing disk would then count as absent. These functions raise OSError on every version.
+After any error, `Path.glob` finds nothing, and `Path.exists` and its relatives answer False. The state on a failing
+disk would then count as absent. These functions raise OSError instead.
 """
 
 import errno

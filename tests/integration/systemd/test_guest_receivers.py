@@ -249,5 +249,5 @@ def test_without_a_state_directory_a_guest_moves_live_unless_each_node_has_its_o
     assert "/opt/data.raw is another file" in move(hosts, target, "--dry-run")
     assert "/opt/data.raw is another file" in move(hosts, target)
     assert hosts.wait_for_guest() == target
-    hosts.shell(target, "totemctl service acknowledge vm1 other-image:vm1 --undo")
+    hosts.shell(target, "totemctl service acknowledge vm1 --undo other-image:vm1")
     hosts.expected_boot += 5
