@@ -19,14 +19,14 @@ from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import distribution, distributions
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from mypyc.build import mypycify
+lazy from setuptools import Extension
 
 from compile_cache import Cache, digest, digest_files
 from import_closure import import_closure
 from record_expansion import CannotExpand, expand_records
-
-if TYPE_CHECKING:
-    from setuptools import Extension
 
 SOURCE: Final = "src"
 HOT: Final = (
@@ -199,8 +199,6 @@ def _write_c(scratch: Path, modules: list[Path]) -> list[Extension]:
 
     Each module gets its own C file, because a single large file could not be compiled in parallel.
     """
-    from mypyc.build import mypycify
-
     options = ["--config-file=", "--ignore-missing-imports", "--explicit-package-bases", "--namespace-packages"]
     options.append("--disable-error-code=used-before-def")  # The expansion puts its imports last.
     options.append("--no-site-packages")  # The code must not depend on which libraries the build happens to see.
@@ -228,7 +226,7 @@ def _write_c(scratch: Path, modules: list[Path]) -> list[Extension]:
 
 def hot_modules(package: Path) -> list[Path]:
     """Return the source files in the directory `package` that HOT selects."""
-    matches = {each: list(package.glob(each)) for pattern in HOT for each in _alternatives(pattern)}
+    matches = {each: list(package.glob(each)) for pattern in HOT for each in alternatives(pattern)}
     assert all(matches.values()), f"HOT lists missing modules: {[each for each in matches if not matches[each]]}"
     return sorted(path for found in matches.values() for path in found)
 
@@ -238,12 +236,10 @@ def _written_in_c(package: Path) -> list[Extension]:
 
     `package` must be the temporary copy of the source tree, because object files are written next to their sources.
     """
-    from setuptools import Extension
-
     return [Extension(f"totemd.{name[:-2].replace('/', '.')}", [str(package / name)]) for name in IN_C]
 
 
-def _alternatives(pattern: str) -> list[str]:
+def alternatives(pattern: str) -> list[str]:
     """Expand one brace group as a shell does: "{a,b}.py" gives "a.py" and "b.py"."""
     before, brace, rest = pattern.partition("{")
     names, _, after = rest.partition("}")

@@ -36,7 +36,7 @@ def test_a_reused_name_is_found():
 
 def test_compiled_functions_use_one_name_per_exception_type():
     files = {
-        file for pattern in compiling.HOT for each in compiling._alternatives(pattern) for file in PACKAGE.glob(each)
+        file for pattern in compiling.HOT for each in compiling.alternatives(pattern) for file in PACKAGE.glob(each)
     }
     assert len(files) > 100
     assert [(str(file), *each) for file in sorted(files) for each in conflicts(file.read_text())] == []

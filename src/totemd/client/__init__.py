@@ -18,6 +18,7 @@ This package exports every record type that appears in a reply or an event. Name
 that need only the blocking client do not pay for importing the async client.
 """
 
+import sys
 from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -266,18 +267,17 @@ def __getattr__(name: str) -> object:
                 continue
             module = import_module(f"{__name__}.{module_name}")
             if hasattr(module, name):
-                return getattr(module, name)
+                return globals().setdefault(name, getattr(module, name))
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def _require_anyio(name: str) -> None:
     with suppress(ImportError):
-        if hasattr(import_module("anyio"), "NoEventLoopError"):
+        if sys.version_info >= (3, 15) and hasattr(import_module("anyio"), "NoEventLoopError"):
             return
-    raise ImportError(
-        f"totemd.client.{name} needs anyio 4.12 or newer. "
-        "Install totemd into a virtual environment: see 'Python programs' in docs/installation.md"
-    )
+    from totemd.older_python import unavailable
+
+    raise unavailable(f"totemd.client.{name}", "Python 3.15 and anyio 4.12 or newer")
 
 
 def __dir__() -> list[str]:
