@@ -13,7 +13,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+lazy from google.protobuf import descriptor_pb2, message_factory  # type: ignore[import-not-found,import-untyped,unused-ignore]
+
 from write_files import BEGIN_S, FILES, Turns, etcd_channel, field
+lazy from totemd.client import open_files
 
 TREE_FILES = 500
 TREE = "/tree"
@@ -25,8 +28,6 @@ class Store:
     """The shared files, through the Python client."""
 
     def __init__(self, socket: str) -> None:
-        from totemd.client import open_files
-
         self._files = open_files(socket)
         self._files.make_directory(TREE, may_exist=True)
 
@@ -69,11 +70,6 @@ class Etcd:
 
 def _range_parser() -> Any:
     """Return a parser for the keys and values in a RangeResponse."""
-    from google.protobuf import (  # type: ignore[import-not-found,import-untyped,unused-ignore]
-        descriptor_pb2,
-        message_factory,
-    )
-
     kinds = descriptor_pb2.FieldDescriptorProto
     file = descriptor_pb2.FileDescriptorProto(name="range.proto", syntax="proto3")
     pair = file.message_type.add(name="KeyValue")

@@ -15,6 +15,10 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection
 from typing import Any
 
+lazy import grpc  # type: ignore[import-not-found,import-untyped,unused-ignore]
+
+lazy from totemd.client import open_files
+
 type Write = Callable[[bytes], object]
 
 FILES = 16
@@ -26,8 +30,6 @@ BEGIN_S = 20.0
 
 def to_store(socket: str, number: int) -> Write:
     """Return a writer that uses the Python client."""
-    from totemd.client import open_files
-
     files = open_files(socket)
     turns = Turns(f"/bench-{number}-")
     return lambda data: files.put(turns.next(), data)
@@ -54,8 +56,6 @@ def to_etcd(addresses: str, number: int) -> Write:
 
 def etcd_channel(addresses: str) -> Any:
     """Open a gRPC connection of its own to the leader among these etcd members."""
-    import grpc  # type: ignore[import-not-found,import-untyped,unused-ignore]
-
     options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
     return grpc.insecure_channel(f"{_leader(addresses.split(','))}:2379", options=options)
 

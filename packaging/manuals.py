@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+lazy import shtab
+
 from totemd import __version__
 from totemd.cli import ctl, files_daemon
 from totemd.cli import daemon as totemd
@@ -207,9 +209,6 @@ _PATH_PLACEHOLDERS: Final = ("FILE", "DIR", "PATH", "PCAP-or-HEX")
 
 def completions() -> dict[str, str]:
     """Return the completion scripts for bash, zsh and fish, by file name."""
-    # Imported here because the wheel's build needs only the man pages, and does not install shtab.
-    import shtab
-
     scripts = {}
     for name, program in programs().items():
         for command in program.walk():

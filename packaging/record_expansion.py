@@ -2,6 +2,8 @@
 
 Each record becomes a plain class. Its generated methods take the lines of its docstring and fields, so all other code
 keeps its line numbers, and tracebacks match the shipped source. Calls at the end of the module add what needs no speed.
+
+mypyc would also run a `lazy` import at once, so only the type checker gets to see it.
 """
 
 import ast
@@ -28,7 +30,7 @@ def expand_records(source: str) -> str:
     tree = ast.parse(source)
     lines = [*source.split("\n"), ""]
     ending: list[str] = []
-    changed = False
+    changed = _hide_lazy_imports(tree, lines)
     for node in ast.walk(tree):
         if not isinstance(node, ast.ClassDef):
             continue
@@ -48,6 +50,38 @@ def expand_records(source: str) -> str:
             _overwrite(lines, first, first, [*decorators, lines[first - 1]], node.name)
             changed = True
     return "\n".join([*lines, *_IMPORTS, *ending, ""]) if changed else source
+
+
+def _hide_lazy_imports(tree: ast.Module, lines: list[str]) -> bool:
+    """Put each lazy import in `lines` under TYPE_CHECKING. Return whether there was one."""
+    imports = [node for node in tree.body if isinstance(node, ast.Import | ast.ImportFrom) and node.is_lazy]
+    evaluated = _evaluated_names(tree)
+    for node in imports:
+        if needed := _bound_names(node) & evaluated:
+            raise CannotExpand(f"the lazy import {min(needed)} may serve only annotations: import it in the function")
+        lines[node.lineno - 1] = "if TYPE_CHECKING: " + lines[node.lineno - 1].removeprefix("lazy ")
+    return bool(imports)
+
+
+def _evaluated_names(node: ast.AST) -> set[str]:
+    """Return the names that `node` uses outside annotations and type aliases, unless their function imports them."""
+    if isinstance(node, ast.Name):
+        return {node.id}
+    if isinstance(node, ast.TypeAlias):
+        return set()
+    annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
+    names = {
+        name for child in ast.iter_child_nodes(node) if child is not annotation for name in _evaluated_names(child)
+    }
+    if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        return names.difference(*map(_bound_names, ast.walk(node)))
+    return names
+
+
+def _bound_names(node: ast.AST) -> set[str]:
+    """Return the names that `node` binds if it is an import."""
+    aliases = node.names if isinstance(node, ast.Import | ast.ImportFrom) else []
+    return {alias.asname or alias.name.partition(".")[0] for alias in aliases}
 
 
 def is_record(node: ast.ClassDef) -> bool:

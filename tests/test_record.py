@@ -1,5 +1,6 @@
 """The decorator `record`: a slotted value class like a frozen dataclass."""
 
+import sys
 from dataclasses import dataclass, fields, is_dataclass, replace
 
 import pytest
@@ -100,3 +101,14 @@ def test_works_with_the_dataclasses_functions() -> None:
 def test_a_field_without_a_default_cannot_follow_one_with_a_default() -> None:
     with pytest.raises(TypeError, match="without a default"):
         record(type("Wrong", (Pair,), {"__annotations__": {"third": int}}))
+
+
+def test_the_types_of_fields_are_resolved_only_on_demand(tmp_path, monkeypatch):
+    (tmp_path / "seldom_used.py").write_text("class Rare: ...")
+    monkeypatch.syspath_prepend(tmp_path)
+    module = {"record": record, "__name__": __name__}
+    exec("lazy from seldom_used import Rare\n@record\nclass Tree:\n rare: Rare\n parent: Tree | None = None", module)
+    tree = module["Tree"]
+    assert tree(1) == tree(1, None)
+    assert "seldom_used" not in sys.modules
+    assert [field.type for field in fields(tree)] == [sys.modules.pop("seldom_used").Rare, tree | None]

@@ -14,11 +14,11 @@ PACKAGE = Path(__file__).parents[1] / "src/totemd"
 
 
 def places(statements):
-    """Describe all code in `statements` with its position, apart from the heads of classes."""
+    """Describe all code in `statements` with its position, apart from the heads of classes and lazy imports."""
     for one in statements:
         if isinstance(one, ast.ClassDef):
             yield from places(each for each in one.body if not is_record(one) or isinstance(each, ast.FunctionDef))
-        else:
+        elif not getattr(one, "is_lazy", False):
             yield one.lineno, one.col_offset, one.end_lineno, one.end_col_offset
 
 
@@ -65,6 +65,13 @@ def test_records_of_all_shapes_keep_the_line_numbers(name):
 def test_unsupported_records_are_refused(source):
     with pytest.raises(CannotExpand, match=" A "):
         expand_records(source)
+
+
+def test_only_the_type_checker_sees_a_lazy_import():
+    source = "lazy from a import (\n    B,\n)\ntype C = list[B]\ndef f(b: B) -> B:\n    c: B = b\n"
+    assert expand_records(source).startswith("if TYPE_CHECKING: " + source.removeprefix("lazy "))
+    with pytest.raises(CannotExpand, match="lazy import B "):
+        expand_records(source + "    return B()\n")
 
 
 def test_no_interpreted_class_inherits_from_a_compiled_one():

@@ -5,6 +5,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+lazy import matplotlib
+lazy from matplotlib import pyplot
+lazy from matplotlib.figure import Figure
+
 from totemd_bench.figures import KINDS, medians
 from totemd_bench.plan import CELLS, LIBCPG, Cell, choose
 from totemd_bench.subjects import CAPTIONS
@@ -31,11 +35,7 @@ PICTURES: Final = {"latency": LATENCY, "throughput": THROUGHPUT}
 
 def draw(results: Results, directory: Path, caption: str) -> list[Path]:
     """Write the plots that have data and return their paths. Raises ImportError without matplotlib."""
-    import matplotlib
-
     matplotlib.use("Agg")
-    from matplotlib import pyplot
-
     directory.mkdir(parents=True, exist_ok=True)
     files = []
     for name, panels in PICTURES.items():
@@ -59,8 +59,6 @@ def draw(results: Results, directory: Path, caption: str) -> list[Path]:
 
 def draw_table(results: Results, directory: Path) -> list[Path]:
     """Plot a table's latency by ring size, with a panel for each row that has all sizes. Otherwise like `draw`."""
-    from matplotlib.figure import Figure
-
     paced = [cell for cell in choose(key.cell for key in results.rounds) if cell.mixed and cell.rate_per_s]
     most = max([2, *(len(_sizes(results, cell)) for cell in paced)])
     cells = [cell for cell in paced if len(_sizes(results, cell)) == most]

@@ -20,6 +20,9 @@ from construct import (
     Padding,
     Struct,
 )
+lazy from cryptography.hazmat.primitives.ciphers import Cipher
+lazy from cryptography.hazmat.primitives.ciphers.algorithms import AES
+lazy from cryptography.hazmat.primitives.ciphers.modes import CBC
 
 VERSION = 1
 DATA_TYPE, PING_TYPE, PONG_TYPE, PROBE_TYPE, PROBE_ANSWER_TYPE = 0, 0x81, 0x82, 0x83, 0x84
@@ -96,10 +99,6 @@ def uncover(data: bytes, keys: Iterable[bytes]) -> tuple[str, str, bytes] | None
 
 def _decrypt(body: bytes, key: bytes) -> tuple[str, bytes]:
     """Return the cipher name and plaintext of a datagram without its HMAC; "none" and `body` if no cipher fits."""
-    from cryptography.hazmat.primitives.ciphers import Cipher
-    from cryptography.hazmat.primitives.ciphers.algorithms import AES
-    from cryptography.hazmat.primitives.ciphers.modes import CBC
-
     if len(body) >= 2 * BLOCK_SIZE and len(body) % BLOCK_SIZE == 0:
         for name, size in CIPHERS.items():
             decryptor = Cipher(AES(key[:size]), CBC(body[:BLOCK_SIZE])).decryptor()

@@ -16,6 +16,9 @@ from construct import (
     len_,
     this,
 )
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+lazy from cryptography.hazmat.primitives.hashes import SHA256
+lazy from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 MAGIC = b"tSD\x01"
 TAG_SIZE = 16
@@ -82,10 +85,6 @@ def seal(
     receiver: int = 0,
 ) -> bytes:  # fmt: skip
     """Encrypt `data` into a datagram as the specification says, independently of the daemon's code."""
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-    from cryptography.hazmat.primitives.hashes import SHA256
-    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
     ident = HKDF(SHA256(), 4, None, b"totemd key id 1").derive(secret)
     info = (
         b"totemd seal 1 "

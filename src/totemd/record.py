@@ -8,7 +8,9 @@ nearly as fast, and a class gets its dataclass metadata only when something asks
 """
 
 import sys
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import MISSING, Field, dataclass, fields
 from functools import cache
 from operator import attrgetter
@@ -18,6 +20,9 @@ from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 T = TypeVar("T")
 
 _METADATA = ("__dataclass_fields__", "__dataclass_params__", *["__replace__"] * (sys.version_info >= (3, 13)))
+
+_WITH_FAKE_GLOBALS = 2
+"""`annotationlib.Format.VALUE_WITH_FAKE_GLOBALS`."""
 
 
 @dataclass_transform(frozen_default=True)
@@ -54,17 +59,36 @@ def record(cls: type[T]) -> type[T]:
 
 
 def _field_names(cls: type) -> tuple[str, ...]:
-    try:
-        return tuple(cls.__annotations__)
-    except NameError:
-        # A field's type is defined later. This way is slower, and the distribution's Python lacks it.
-        from annotationlib import Format, get_annotations
+    """Return the annotated names, without resolving their types: one may be defined later, or imported lazily."""
+    annotate = getattr(cls, "__annotate__", None)
+    # The distribution's Python has evaluated them already.
+    if annotate is not None:
+        # annotationlib works the same way, but takes several times as long. The placeholders cannot do arithmetic.
+        with suppress(TypeError):
+            unresolved = FunctionType(annotate.__code__, _placeholders, closure=annotate.__closure__)
+            return tuple(unresolved(_WITH_FAKE_GLOBALS))
+    return tuple(cls.__annotations__)
 
-        return tuple(get_annotations(cls, format=Format.FORWARDREF))
+
+class _Placeholder:
+    """Stands for any part of an annotation."""
+
+    def _itself(self, *arguments: object, **keywords: object) -> "_Placeholder":
+        return self
+
+    __call__ = __getattr__ = __getitem__ = __or__ = __ror__ = _itself
+
+    def __iter__(self) -> Iterator[object]:
+        return iter(())
+
+
+_placeholders: dict[str, Any] = defaultdict(_Placeholder)
 
 
 class _Metadata:
     """Stands in for an attribute that `dataclass` adds to a class, until its first use."""
+
+    __slots__ = ("_made", "_name")
 
     def __set_name__(self, made: Any, name: str) -> None:
         self._made, self._name = made, name

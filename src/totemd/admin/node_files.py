@@ -25,6 +25,7 @@ from totemd.host.paths import path_exists, path_is_dir
 from totemd.host.state import DEFAULT_STATE_DIR, read_file
 from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.seal.keys import KeyRing, new_key
+lazy from totemd.host.configuration import DEFAULT_FILE, read_configuration
 
 KEPT_SUFFIX: Final = ".package"
 """The file name suffix under which a distribution's sample corosync.conf is kept when totemctl replaces it."""
@@ -109,8 +110,6 @@ class NodeFiles:
 
         `node` says which entry of the nodelist is this host.
         """
-        from totemd.host.configuration import read_configuration
-
         return read_configuration(str(self.config), node, text=text)
 
     def write_new_cluster(self, text: str, identity: Identity) -> None:
@@ -232,8 +231,6 @@ class NodeFiles:
 
     def start_hint(self) -> str:
         """Return the shell command to suggest to the operator for starting the daemon."""
-        from totemd.host.configuration import DEFAULT_FILE
-
         if container.has_entry_point():
             return "totemctl status              the container starts the node by itself"
         if container.in_image():

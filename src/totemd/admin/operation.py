@@ -1,9 +1,9 @@
 """How a management operation is declared. The command, the API endpoint and the web UI's action derive from this."""
 
-import inspect
 from collections.abc import Callable
 from functools import cached_property
 from typing import Annotated, Any, Concatenate, Final, get_args, get_type_hints
+lazy import inspect
 
 from totemd.admin.session import Session
 from totemd.record import record

@@ -8,6 +8,7 @@ from totemd.client.records import HistoryEvent
 from totemd.errors import ConfigError
 from totemd.record import replace
 from totemd.redaction import MASK, without_secrets
+lazy from totemd.managed.editing.editor import BLANKS, EditedText, leading
 
 _SELECTORS: Final = ("nodeid", "linknumber", "subsys", "name")
 """The settings that tell sections of the same name apart. The first one that a section has counts."""
@@ -23,9 +24,6 @@ def with_secrets(text: str, current: str, file: str) -> str:
 
     Raise ConfigError for a masked setting that does not stand for exactly one value. `file` names the text in errors.
     """
-    # Imported here, so that `totemctl status` does not load the configuration's parser.
-    from totemd.managed.editing.editor import leading
-
     if MASK not in text:
         return text
     real = defaultdict(set)
@@ -46,8 +44,6 @@ def with_secrets(text: str, current: str, file: str) -> str:
 
 def _placed_lines(text: str) -> Iterator[tuple[int, tuple[str, ...], str]]:
     """Yield each line's index, the sections around it, and its content with normal spacing."""
-    from totemd.managed.editing.editor import BLANKS, EditedText
-
     edited = EditedText(text)
     starts, ends = {block.start: block for block in edited.blocks}, {block.end for block in edited.blocks}
     place: tuple[str, ...] = ()

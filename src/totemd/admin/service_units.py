@@ -6,13 +6,15 @@ maintains the replica of the shared files, and totemd-services.service runs the 
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import shlex
+lazy import subprocess
 
 from totemd.errors import MachineError
 from totemd.host.paths import path_exists, path_is_dir, path_is_symlink
-
-if TYPE_CHECKING:
-    import subprocess
+lazy from totemd.client.protocol import TOTEMD, socket_path
+lazy from totemd.ha import holds
+lazy from totemd.ha.host_files import DROP_IN, GOING, LEAVE_REASON, read_guards
 
 OWN_UNIT: Final = "totemd.service"
 FILES_UNIT: Final = "totemd-files.service"
@@ -87,8 +89,6 @@ def dependents(*units: str) -> list[str]:
 
 
 def _is_started_by_hand(unit: str) -> bool:
-    from totemd.ha.host_files import DROP_IN
-
     # A target would also start units that were stopped on purpose.
     if unit.endswith(".target"):
         return False
@@ -107,8 +107,6 @@ def _is_in_use(unit: str) -> bool:
 
 def _properties(unit: str, names: str) -> list[str]:
     """Return the words in the values of a unit's properties."""
-    import shlex
-
     done = systemctl("show", "--value", f"--property={names}", "--", unit)
     if done.returncode:
         raise MachineError(f"systemctl show failed: {done.stderr.strip()}")
@@ -153,8 +151,6 @@ def expects_runner(socket: str | None) -> bool:
 
 
 def _is_active_beside(socket: str | None, unit: str) -> bool:
-    from totemd.client.protocol import TOTEMD, socket_path
-
     is_system_daemon = socket_path(socket) == TOTEMD.socket and has_systemd()
     return is_system_daemon and systemctl("--quiet", "is-active", unit).returncode == 0
 
@@ -164,8 +160,6 @@ def stop_runner(*, is_going: bool = False) -> bool:
 
     `is_going` says that the daemon stops next. The runner then waits for the nodes that need its vote.
     """
-    from totemd.ha.host_files import GOING, LEAVE_REASON
-
     with suppress(OSError):
         LEAVE_REASON.write_text("the node is shutting down")
         if is_going:
@@ -179,9 +173,6 @@ def release_managed_units() -> list[str]:
     This stops totemd-services and removes the drop-in files that control those units. Return a notice for each
     service whose units stay blocked. May raise OSError.
     """
-    from totemd.ha import holds
-    from totemd.ha.host_files import read_guards
-
     if stop_runner():
         systemctl("stop", SHUTDOWN_UNIT)
     guarded = read_guards()
@@ -193,9 +184,6 @@ def release_managed_units() -> list[str]:
 
 def systemctl(*words: str) -> subprocess.CompletedProcess[str]:
     """Run systemctl(1) with the arguments `words`, and return its exit status and output."""
-    # Imported here because `totemctl status` loads this module and must start quickly.
-    import subprocess
-
     return subprocess.run(
         ["systemctl", *words],
         stdin=subprocess.DEVNULL,

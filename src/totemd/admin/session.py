@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from totemd.admin.errors import EXIT_STATUSES, CommandError
 from totemd.client import blocking
@@ -18,11 +18,9 @@ from totemd.diagnosis.names import names_of, node_label
 from totemd.host.container_advice import suited
 from totemd.naming import node_name
 from totemd.releases import is_too_old
-
-if TYPE_CHECKING:
-    from totemd.client import Files
-    from totemd.ha.admin.operations import Admin
-
+lazy from totemd.client import Files, _plans
+lazy from totemd.client.files import TOTEMD_FILES
+lazy from totemd.ha.admin.operations import Admin
 
 STALE_WARNING: Final = "this node's data may be outdated: {}"
 
@@ -100,15 +98,11 @@ class Session(ExitStack):
 
     def check_current(self, stale: bool) -> None:
         """Raise NotCurrent if this node's replica may be outdated. With `stale`, warn instead."""
-        from totemd.client import _plans
-
         if reason := self.store._run_plan(_plans.check_current(stale=stale)):
             self.warn(STALE_WARNING.format(reason))
 
     def connect_store(self, timeout_s: float) -> Files:
         """Return a further client of totemd-files, which waits `timeout_s` for each reply."""
-        from totemd.client import Files
-        from totemd.client.files import TOTEMD_FILES
 
         def connect(within_s: float = timeout_s) -> BlockingConnection:
             with ExitStack() as on_error:
@@ -126,8 +120,6 @@ class Session(ExitStack):
     @cached_property
     def services(self) -> Admin:
         """The client for highly available services. Its results include the failure logs that the caller may read."""
-        from totemd.ha.admin.operations import Admin
-
         return Admin(self.daemon, self.store, logs=True, in_shell=self.is_local)
 
     def announce(self, right: str, text: str) -> None:

@@ -17,6 +17,8 @@ from totemd.errors import printable
 from totemd.host.loop import run_trio
 from totemd.presentation.terminal.command import CommandError, connect, print_json
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
+lazy from totemd.alerts.monitor import AlertMonitor
+lazy from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
 
 
 def alerts(arguments: Namespace) -> int:
@@ -63,8 +65,6 @@ def run(arguments: Namespace) -> int:
 
 def follow(arguments: Namespace) -> int:
     """Run `totemctl alerts follow`: monitor the cluster and pass alerts to the handlers until SIGTERM or Ctrl-C."""
-    from totemd.alerts.monitor import AlertMonitor
-    from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
 
     async def hand_over(alert: Mapping[str, Any]) -> tuple[Outcome, ...]:
         return await _deliver(arguments, alert, None)

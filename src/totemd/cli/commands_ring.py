@@ -29,6 +29,11 @@ from totemd.presentation.terminal.command import (
     print_warning,
 )
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
+lazy from totemd.admin.nodes import daemons
+lazy from totemd.cli.developer import decode as decoder
+lazy from totemd.cli.developer import demo as demonstration
+lazy from totemd.presentation import outcomes
+lazy from totemd.presentation.terminal.operations import local_session, print_outcome
 
 
 def status(arguments: Namespace) -> int:
@@ -128,11 +133,6 @@ def votes(arguments: Namespace) -> int:
 
 
 def reload(arguments: Namespace) -> int:
-    # Imported here, so that `totemctl status` starts quickly.
-    from totemd.admin.nodes import daemons
-    from totemd.presentation import outcomes
-    from totemd.presentation.terminal.operations import local_session, print_outcome
-
     with local_session(arguments) as session:
         others = daemons.reload(session, arguments.local, arguments.node)
         if arguments.node is not None:
@@ -156,14 +156,10 @@ def reload(arguments: Namespace) -> int:
 
 
 def decode(arguments: Namespace) -> int:
-    from totemd.cli.developer import decode as decoder
-
     return decoder.run(
         arguments.source, as_json=arguments.json, limit=arguments.limit, keyfiles=arguments.key, out=sys.stdout
     )
 
 
 def demo(arguments: Namespace) -> int:
-    from totemd.cli.developer import demo as demonstration
-
     return demonstration.run(as_json=arguments.json)

@@ -39,6 +39,23 @@ from totemd.presentation.terminal.command_line import (
 )
 from totemd.presentation.terminal.once import Once
 from totemd.spellings import ALIASES
+lazy from totemd.alerts.parsers import add_alerts
+lazy from totemd.cli.annotations import free_annotations
+lazy from totemd.cli.api_token_parsers import add_commands as add_token_actions
+lazy from totemd.cli.cluster.node.parsers import add_commands as add_node_actions
+lazy from totemd.cli.cluster.parsers import add_commands as add_cluster_actions
+lazy from totemd.cli.files.lock_parser import add_lock
+lazy from totemd.cli.files.parsers import add_commands as add_files_actions
+lazy from totemd.cli.firewall_parsers import add_commands as add_firewall_actions
+lazy from totemd.cli.services.fence_parsers import add_commands as add_fence_actions
+lazy from totemd.cli.services.guest_parsers import add_commands as add_guest_actions
+lazy from totemd.cli.services.parsers import add_commands as add_service_actions
+lazy from totemd.presentation.terminal.operations import run
+lazy from totemd.web.parsers import add_commands as add_web_actions
+lazy from totemd.witness.parsers import add_host_commands
+
+_RESIDENT: Final = ("alerts.command", "cli.files.lock", "web.serve", "witness.process")
+"""The handlers that run unattended for long. They load their code at once, while the disk and descriptors work."""
 
 _EPILOG: Final = f"""\
 --socket, --json and --change-id may stand before or after the command.
@@ -712,10 +729,8 @@ def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *
     )
     if not fill:
         return
-    from totemd.cli.cluster.parsers import add_commands
-
     cluster.formatter_class = partial(GroupedHelp, groups=_CLUSTER_GROUPS)
-    add_commands(Commands(cluster, common, "actions"), common)
+    add_cluster_actions(Commands(cluster, common, "actions"), common)
 
 
 def _add_node_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
@@ -730,10 +745,8 @@ def _add_node_commands(commands: Commands, common: argparse.ArgumentParser, *, f
     )
     if not fill:
         return
-    from totemd.cli.cluster.node.parsers import add_commands
-
     node.formatter_class = partial(GroupedHelp, groups=_NODE_GROUPS)
-    add_commands(Commands(node, common, "actions"))
+    add_node_actions(Commands(node, common, "actions"))
 
 
 def _add_files_commands(commands: Commands, *, fill: bool) -> None:
@@ -759,10 +772,7 @@ def _add_files_commands(commands: Commands, *, fill: bool) -> None:
         common=own,
     )
     if fill:
-        from totemd.cli.files.lock_parser import add_lock
-        from totemd.cli.files.parsers import add_commands
-
-        add_commands(Commands(files, own, "actions"))
+        add_files_actions(Commands(files, own, "actions"))
         add_lock(lock)
 
 
@@ -777,9 +787,7 @@ totemd-web.service serves both the web UI and the HTTP API. To start it on all n
 totemctl web enable. For this host only: systemctl enable --now totemd-web""",
     )
     if fill:
-        from totemd.web.parsers import add_commands
-
-        add_commands(Commands(web, common_options(default=False), "actions"))
+        add_web_actions(Commands(web, common_options(default=False), "actions"))
 
 
 def _add_witness_commands(commands: Commands, *, fill: bool) -> None:
@@ -792,8 +800,6 @@ def _add_witness_commands(commands: Commands, *, fill: bool) -> None:
         "Run these commands on the witness. On a node, use `totemctl cluster witness`.",
     )
     if fill:
-        from totemd.witness.parsers import add_host_commands
-
         add_host_commands(witness)
 
 
@@ -807,9 +813,7 @@ def _add_service_commands(commands: Commands, common: argparse.ArgumentParser, *
         "example:\n  totemctl service add web --unit nginx.service --address 192.0.2.10/24",
     )
     if fill:
-        from totemd.cli.services.parsers import add_commands
-
-        add_commands(Commands(service, common, "actions"))
+        add_service_actions(Commands(service, common, "actions"))
 
 
 def _add_guest_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
@@ -822,9 +826,7 @@ def _add_guest_commands(commands: Commands, common: argparse.ArgumentParser, *, 
         "example:\n  totemctl guest console vm1",
     )
     if fill:
-        from totemd.cli.services.guest_parsers import add_commands
-
-        add_commands(Commands(guest, common, "actions"))
+        add_guest_actions(Commands(guest, common, "actions"))
 
 
 def _add_fence_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
@@ -836,9 +838,7 @@ def _add_fence_commands(commands: Commands, common: argparse.ArgumentParser, *, 
         "example:\n  totemctl fence set ling ling.fence",
     )
     if fill:
-        from totemd.cli.services.fence_parsers import add_commands
-
-        add_commands(Commands(fence, common, "actions"))
+        add_fence_actions(Commands(fence, common, "actions"))
 
 
 def _add_firewall_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
@@ -851,9 +851,7 @@ def _add_firewall_commands(commands: Commands, common: argparse.ArgumentParser, 
         "example:\n  totemctl firewall set rules.nft\n  totemctl firewall enable",
     )
     if fill:
-        from totemd.cli.firewall_parsers import add_commands
-
-        add_commands(Commands(firewall, common, "actions"))
+        add_firewall_actions(Commands(firewall, common, "actions"))
 
 
 def _add_token_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
@@ -861,9 +859,7 @@ def _add_token_commands(commands: Commands, common: argparse.ArgumentParser, *, 
         "token", None, "create, list and revoke API tokens", "API tokens give access to the HTTP API and the web UI."
     )
     if fill:
-        from totemd.cli.api_token_parsers import add_commands
-
-        add_commands(Commands(token, common, "actions"))
+        add_token_actions(Commands(token, common, "actions"))
 
 
 def _add_alerts(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
@@ -876,8 +872,6 @@ def _add_alerts(commands: Commands, common: argparse.ArgumentParser, *, fill: bo
         ALERTS_EPILOG,
     )
     if fill:
-        from totemd.alerts.parsers import add_alerts
-
         add_alerts(alerts, common)
 
 
@@ -912,6 +906,16 @@ examples:
     )
 
 
+def _tune_imports(module: str) -> None:
+    """Make this process's further imports suit the command whose handler is in `module`."""
+    if module in _RESIDENT:
+        free_annotations()
+    else:
+        # A command uses a small part of what its modules import. Libraries may rely on the effects of their imports.
+        sys.set_lazy_imports_filter(lambda importer, *_: importer.startswith("totemd."))
+        sys.set_lazy_imports("all")
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit status. User errors print one line on stderr, never a traceback."""
     prepare_streams()
@@ -933,10 +937,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         if warnings and not as_json:
             sys.stderr.write(warnings)
         module, function = arguments.target.split(":")
+        if argv is None:
+            _tune_imports(module)
         handler = getattr(import_module(f"totemd.{module}"), function)
         if module.startswith("admin."):
-            from totemd.presentation.terminal.operations import run
-
             handler = partial(run, handler)
         once = arguments.observer = Once(arguments, words)
         status = once.run(partial(handler, arguments))

@@ -7,7 +7,9 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Final, NoReturn, cast
+from typing import Final, NoReturn, cast
+
+lazy import trio
 
 from totemd.cli.deferred import UNUSED_BY_SERVERS, defer
 from totemd.config import Configuration
@@ -36,16 +38,27 @@ from totemd.presentation.terminal.command_line import (
     prepare_streams,
     print_error,
 )
-
-if TYPE_CHECKING:
-    import trio
-
-    from totemd.config.model import LoggingSettings
-    from totemd.daemon.last_will import CrashNotifier
-    from totemd.daemon.main import Daemon
-    from totemd.daemon.managed.own_address import AddressSearch
-    from totemd.daemon.managed.tasks import Managed
-    from totemd.managed.change import Change
+lazy from totemd.admin.node_files import describes_no_cluster
+lazy from totemd.admin.service_units import advised_unit
+lazy from totemd.cli.container_start import prepare
+lazy from totemd.cli.running import run
+lazy from totemd.config.model import LoggingSettings
+lazy from totemd.daemon.clock import Clock
+lazy from totemd.daemon.last_will import CrashNotifier
+lazy from totemd.daemon.main import Daemon
+lazy from totemd.daemon.managed.node_files import load_identity
+lazy from totemd.daemon.managed.own_address import AddressSearch
+lazy from totemd.daemon.managed.path_allowlist import PathAllowlist
+lazy from totemd.daemon.managed.tasks import Managed
+lazy from totemd.diagnosis.failure_timeout import configured, timeout_lines
+lazy from totemd.diagnosis.startup import HostFiles, start_fault
+lazy from totemd.host.address_wait import wait_for_own_address
+lazy from totemd.host.addresses import may_bind
+lazy from totemd.host.logs import Logger
+lazy from totemd.managed.change import Change
+lazy from totemd.managed.text import digest
+lazy from totemd.presentation.terminal.command import print_json
+lazy from totemd.services.changes.listed import lists_node
 
 DEFAULT_RUN_DIR: Final = "/run/totemd"
 
@@ -130,8 +143,6 @@ def _run(options: argparse.Namespace) -> int:
         # This must happen before anything imports trio.
         defer("ssl", "hmac")
         served = -1
-        from totemd.daemon.last_will import CrashNotifier
-
         keeper = CrashNotifier(_prepare_whole_node(options) if options.whole_node else ())
         while True:
             configuration, committed = _wait_for_local_address(options)
@@ -145,8 +156,6 @@ def _run(options: argparse.Namespace) -> int:
             print_error(_explained(error, options), status, as_json=True)
             return status
         print(f"totemd: {_explained(error, options)}", file=sys.stderr)
-        from totemd.admin.node_files import describes_no_cluster
-
         if describes_no_cluster(Path(options.config)):
             text = f"totemd: {options.config} is the sample file from a package and describes no cluster. {FIRST_STEPS}"
             print(text, file=sys.stderr)
@@ -156,16 +165,11 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _prepare_whole_node(options: argparse.Namespace) -> list[str]:
-    from totemd.cli.container_start import prepare
-
     return prepare(Path(options.config), options.state_dir, options.run_dir)
 
 
 def _explained(error: Exception, options: argparse.Namespace) -> str:
     """Return an error with its remedy, and leave both for `totemctl why`."""
-    from totemd.admin.service_units import advised_unit
-    from totemd.diagnosis.startup import HostFiles, start_fault
-
     state_dir = state_dir_of(options.config, options.state_dir)
     fault = start_fault(HostFiles(options.config, state_dir, options.keyfile, options.node))
     text, remedy = str(error), "" if fault is None else fault.advice(None, advised_unit()).text
@@ -177,10 +181,6 @@ def _explained(error: Exception, options: argparse.Namespace) -> str:
 
 
 def _test(options: argparse.Namespace) -> int:
-    # Imported here because only `totemd -t` needs them.
-    from totemd.diagnosis.failure_timeout import configured, timeout_lines
-    from totemd.presentation.terminal.command import print_json
-
     configuration = read_configuration(options.config, options.node, keyfile=options.keyfile)
     _check_state_dir(_state_dir(options, configuration))
     warnings = [*map(str, configuration.warnings), *check_key(configuration), *_check_version(configuration, options)]
@@ -213,10 +213,8 @@ def _wait_for_local_address(options: argparse.Namespace) -> tuple[Configuration,
     Return the configuration and the cluster-wide `Change` that produced it. The change is None if the cluster does not
     replicate corosync.conf.
     """
-    # At boot, the network may come up after the daemon has started.
-    from totemd.host.address_wait import wait_for_own_address
-    from totemd.host.addresses import may_bind
 
+    # At boot, the network may come up after the daemon has started.
     def find() -> tuple[str, tuple[Configuration, Change | None]]:
         found = _active_configuration(options)
         first = found[0].transport.local_address
@@ -233,8 +231,6 @@ def _wait_for_local_address(options: argparse.Namespace) -> tuple[Configuration,
         committed = last_committed(state_dir)
         if committed is None:
             return None
-        from totemd.daemon.managed.own_address import AddressSearch
-
         text = committed.text
         known = read_committed(options.config, text, state_dir, options.node, options.keyfile, address_needed=False)
         return AddressSearch(known, text, state_dir, tell) if known.allows_address_changes else None
@@ -296,8 +292,6 @@ def _active_configuration(options: argparse.Namespace) -> tuple[Configuration, C
 
 def _check_not_removed(committed: Change, state_dir: Path) -> None:
     """Raise Removed if this host's UUID is no longer in the nodelist that the cluster last committed."""
-    from totemd.daemon.managed.node_files import load_identity
-
     identity = load_identity(state_dir)
     document = Document(committed.text, "configuration")
     listed = [(table.text("uuid") or "").lower() for table in document.nodes]
@@ -320,8 +314,6 @@ def _check_version(configuration: Configuration, options: argparse.Namespace) ->
     committed = last_committed(_state_dir(options, configuration))
     if committed is None:
         return []
-    from totemd.managed.text import digest
-
     if digest(read_text(Path(options.config))) == digest(committed.text):
         return []
     text = (
@@ -372,11 +364,6 @@ def _parser() -> Parser:
 def _serve(
     configuration: Configuration, committed: Change | None, options: argparse.Namespace, keeper: CrashNotifier
 ) -> int:
-    from totemd.cli.running import run
-    from totemd.daemon.clock import Clock
-    from totemd.daemon.main import Daemon
-    from totemd.host.logs import Logger
-
     state_dir = _state_dir(options, configuration)
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
     enable_fatal_traceback()
@@ -445,8 +432,6 @@ def _log_settings(configuration: Configuration, state_dir: Path) -> LoggingSetti
     """
     if configuration.cluster_id is None:
         return configuration.logging
-    from totemd.daemon.managed.path_allowlist import PathAllowlist
-
     # In a managed cluster, other nodes can change the configuration. They must not be able to make this host write to
     # arbitrary paths.
     return PathAllowlist(state_dir).permitted(configuration.logging)
@@ -459,9 +444,6 @@ def _managed(
     state_dir: Path,
     read: Callable[[str], Configuration],
 ) -> Managed:
-    from totemd.daemon.managed.tasks import Managed
-    from totemd.services.changes.listed import lists_node
-
     def parse(text: str) -> Configuration | None:
         return read(text) if lists_node(text, configuration.local.nodeid) else None
 

@@ -1,6 +1,7 @@
 """Lazy loading for standard modules that libraries import, but that our programs seldom use.
 
 ssl and hmac load OpenSSL, which costs 5 MiB of resident memory and 4 % of the startup time.
+Python's own lazy imports do not apply inside `try`, where most of these stand.
 """
 
 import sys
@@ -8,8 +9,11 @@ from importlib import import_module
 from types import ModuleType
 from typing import Final
 
-UNUSED_BY_SERVERS: Final = ("bz2", "lzma", "idna")
-"""argparse imports shutil, which imports these for archives. trio needs idna only for non-ASCII host names."""
+ARCHIVE_FORMATS: Final = ("bz2", "lzma", "compression.zstd")
+"""argparse imports shutil, which imports these."""
+
+UNUSED_BY_SERVERS: Final = (*ARCHIVE_FORMATS, "idna")
+"""trio needs idna only for non-ASCII host names."""
 
 
 class _Deferred(ModuleType):
@@ -24,7 +28,7 @@ class _Deferred(ModuleType):
 
 
 def defer(*names: str) -> None:
-    """Make each top-level module named in the arguments load on first use, unless it is already loaded."""
+    """Make each module named in the arguments load on first use, unless it is already loaded."""
     for name in names:
         if name not in sys.modules:
             sys.modules[name] = _Deferred(name)

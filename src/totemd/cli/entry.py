@@ -6,25 +6,27 @@ Ctrl-C stops them without a traceback at any moment, even while modules are stil
 import gc
 import signal
 import sys
+lazy from collections.abc import Callable
+
+# Nothing may be imported before the signal is set, and no compiled module before `prefer_sources`.
+lazy from totemd.cli import ctl, daemon, files_daemon
+lazy from totemd.cli.annotations import free_annotations
+lazy from totemd.cli.deferred import ARCHIVE_FORMATS, UNUSED_BY_SERVERS, defer
+lazy from totemd.cli.uncompiled import prefer_sources
+lazy from totemd.ha.runner import command as runner_command
+lazy from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED
 
 _CATCHES = signal.getsignal(signal.SIGINT) is signal.default_int_handler
 if _CATCHES:
     # No handler for KeyboardInterrupt is in place yet.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
-from collections.abc import Callable  # noqa: E402
-
-from totemd.cli.deferred import UNUSED_BY_SERVERS, defer  # noqa: E402
-
 
 def totemctl() -> int:
     """Run `totemctl` and return its exit status."""
     _postpone_first_collection()
-    # dataclasses imports it, but seldom uses it.
-    defer("inspect")
-    from totemd.cli.ctl import main
-
-    status = _run(main)
+    defer(*ARCHIVE_FORMATS)
+    status = _run(ctl.main)
     # This spares the collections at exit.
     gc.freeze()
     return status
@@ -44,34 +46,26 @@ def _postpone_first_collection() -> None:
 
 def totemd() -> int:
     """Run `totemd` and return its exit status."""
-    from totemd.cli.daemon import main
-
-    return _run(main)
+    free_annotations()
+    return _run(daemon.main)
 
 
 def totemd_files() -> int:
     """Run `totemd-files` and return its exit status."""
-    from totemd.cli.files_daemon import main
-
-    return _run(main)
+    free_annotations()
+    return _run(files_daemon.main)
 
 
 def totemd_services() -> int:
     """Run `totemd-services` and return its exit status."""
     if sys.argv[1:2] == ["run"]:
-        from totemd.cli.uncompiled import prefer_sources
-
+        free_annotations()
         prefer_sources()
         defer(*UNUSED_BY_SERVERS)
-    from totemd.ha.runner.command import main
-
-    return _run(main)
+    return _run(runner_command.main)
 
 
 def _run(main: Callable[[], int]) -> int:
-    # This imports a compiled module, so it must follow `prefer_sources`.
-    from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED
-
     try:
         if _CATCHES:
             signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -6,9 +6,10 @@ takes 2 MiB of private memory, and as much again in a forked child that locks it
 
 import os
 import sys
-from importlib.machinery import SOURCE_SUFFIXES, FileFinder, SourceFileLoader
+from importlib.machinery import SOURCE_SUFFIXES, FileFinder
 
 import totemd
+from totemd.cli.annotations import LeanLoader
 
 
 def prefer_sources() -> None:
@@ -19,7 +20,7 @@ def prefer_sources() -> None:
         if not f"{directory}/".startswith(f"{package}/"):
             raise ImportError("not a directory of totemd")
         # No fallback to a compiled module: it asks no finder, and would load second copies of those that it imports.
-        return FileFinder(directory, (SourceFileLoader, SOURCE_SUFFIXES))
+        return FileFinder(directory, (LeanLoader, SOURCE_SUFFIXES))
 
     sys.path_hooks.insert(0, finder_for)
     sys.path_importer_cache.clear()

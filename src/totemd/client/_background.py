@@ -6,14 +6,11 @@ cannot guarantee that: pytest-asyncio sets up a fixture in one task and tears it
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import ExitStack, asynccontextmanager
-from typing import TYPE_CHECKING
+lazy import asyncio
 
 import anyio
 
 from totemd.client.sockets import this_process
-
-if TYPE_CHECKING:
-    import asyncio
 
 type Job = Callable[[], Awaitable[object]]
 
@@ -55,9 +52,6 @@ async def _in_task_group(job: Job, until: Job) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _in_asyncio_task(job: Job, until: Job) -> AsyncIterator[None]:
-    # Imported lazily, so that trio programs do not load it.
-    import asyncio
-
     owner, process = asyncio.current_task(), this_process()
     assert owner is not None
     block, ended = anyio.CancelScope(), asyncio.Event()
@@ -91,8 +85,6 @@ async def _in_asyncio_task(job: Job, until: Job) -> AsyncIterator[None]:
 async def run_to_end(job: Callable[[], Coroutine[object, object, None]]) -> None:
     """Run `job`, which must limit its own time, and let any cancellation take effect only afterwards."""
     if _is_asyncio():
-        import asyncio
-
         await _wait_out(asyncio.create_task(job(), name="totemd cleanup"))
     else:
         with anyio.CancelScope(shield=True):
@@ -100,8 +92,6 @@ async def run_to_end(job: Callable[[], Coroutine[object, object, None]]) -> None
 
 
 async def _wait_out(task: asyncio.Task[None]) -> None:
-    import asyncio
-
     # anyio's shield does not stop `Task.cancel`, which `asyncio.timeout` uses.
     cancellation = None
     with anyio.CancelScope(shield=True):

@@ -1,12 +1,8 @@
 """The cluster version for totemd's own commands."""
 
-from typing import TYPE_CHECKING
-
 from totemd.client.records import Status
 from totemd.releases import ClusterVersion, Part, ProgramVersion
-
-if TYPE_CHECKING:
-    from totemd.client.blocking import BlockingClient
+lazy from totemd.client.blocking import BlockingClient
 
 
 def version_in(status: Status) -> ClusterVersion:

@@ -6,6 +6,7 @@ must be on its own line. `schema` and `document` interpret the result.
 """
 
 import re
+lazy import unicodedata
 
 from totemd.config.encoding import legible, octets
 from totemd.errors import ConfigError
@@ -91,8 +92,6 @@ def remark(value: str) -> str:
     """
     hidden = next((character for character in value if _is_hidden(character)), None)
     if hidden is not None:
-        import unicodedata
-
         name = unicodedata.name(hidden, "control character").lower()
         return f"; remove the invisible character U+{ord(hidden):04X} ({name})"
     found = _TRAILING_COMMENT.search(value)

@@ -20,10 +20,8 @@ import time
 from _socket import SOCK_DGRAM, socket
 from errno import EADDRINUSE
 from marshal import loads
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
+lazy import signal
+lazy from collections.abc import Callable
 
 MESSAGE_MAX = 1 << 18
 """Maximum size in bytes of a message from the daemon to its crash notifier process.
@@ -97,8 +95,6 @@ def act_as_init(daemon: int, reaped: Callable[[int, int], None] | None = None) -
     `daemon` is the daemon's pid. Return a list that the caller can poll to wait for the daemon's exit: it is empty
     while the daemon runs, and then holds the exit status. `reaped` gets the pid and status of each process that ends.
     """
-    import signal
-
     exit_statuses: list[int] = []
 
     def forward(number: int, frame: object) -> None:

@@ -7,7 +7,7 @@ is compiled and uses no tasks.
 import select
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.daemon.batching import BATCH_BESIDE_TOKEN_S, BATCH_S, Batching
 from totemd.daemon.clients.native import Clients
@@ -17,9 +17,7 @@ from totemd.daemon.stalls import Stalls
 from totemd.host.clock import OVERSLEEP_S, SLOWEST_RATE
 from totemd.node import Node
 from totemd.totem.membership.state import State
-
-if TYPE_CHECKING:
-    from totemd.daemon.net.knet_transport import KnetTransport
+lazy from totemd.daemon.net.knet_transport import KnetTransport
 
 EVENTS_MAX: Final = 256
 """Maximum events per epoll call. If more are ready, the kernel returns them in round-robin order."""

@@ -1,16 +1,13 @@
 """Performs IO for the protocol state machine, which does none itself: for example, sends its tokens and messages."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from totemd.daemon.net.transport import Transport
 from totemd.node import Node
 from totemd.node.effects import NodeEffect
 from totemd.node.held_effects import HeldEffects
 from totemd.totem.effects import Broadcast, Unicast
-
-if TYPE_CHECKING:
-    from totemd.daemon.net.knet_transport import KnetTransport
+lazy from totemd.daemon.net.knet_transport import KnetTransport
 
 
 class Emitter:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.errors import TotemdError
@@ -19,9 +19,9 @@ from totemd.host.shortage.failures import SHORTAGES, Shortages
 from totemd.host.shortage.tasks import has_free_tasks
 from totemd.host.web.expiry import published_expiry, published_lifetime_s
 from totemd.record import record
-
-if TYPE_CHECKING:
-    from totemd.daemon.managed.tasks import Managed
+lazy from totemd.daemon.managed.tasks import Managed
+lazy from totemd.daemon.net.encryption import read_keys
+lazy from totemd.daemon.net.knet import read_protection
 
 ERROR_CHARS_MAX: Final = 300
 PATH_CHARS_MAX: Final = 255
@@ -180,15 +180,11 @@ def _key_fault(running: Running) -> dict[str, object] | None:
     seal, knet, path = running.configuration.seal, running.last_read.transport.knet, ""
     try:
         if seal is not None:
-            from totemd.daemon.net.encryption import read_keys
-
             keys, _ = read_keys(Path(path := seal.keyfile))
             # During a rotation, the file and the daemon are one step apart.
             if not any(key.secret in running.secrets for key in (keys.sending, *keys.accepted)):
                 return fault("key_changed", path)
         elif knet is not None and knet.keyfile is not None and knet.hash != "none":
-            from totemd.daemon.net.knet import read_protection
-
             path = knet.keyfile
             if read_protection(knet).key != knet.key:
                 return fault("key_changed", path)

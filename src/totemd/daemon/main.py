@@ -12,7 +12,7 @@ from errno import EADDRINUSE, EIO, errorcode
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import trio
 
@@ -80,12 +80,12 @@ from totemd.services.history.event import EventKind
 from totemd.services.questions.topics import WANTED_FLAG
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.stored_number import stored_at_start
-
-if TYPE_CHECKING:
-    from totemd.daemon.managed.tasks import Managed
-    from totemd.daemon.net.knet_transport import KnetTransport
-    from totemd.node.links.encryption import SealMaker
-    from totemd.node.links.knet_links import KnetMaker
+lazy from totemd.daemon.managed.tasks import Managed
+lazy from totemd.daemon.net.encryption import new_session, read_keys, seal_maker
+lazy from totemd.daemon.net.knet import knet_maker, with_key
+lazy from totemd.daemon.net.knet_transport import KnetTransport
+lazy from totemd.node.links.encryption import SealMaker
+lazy from totemd.node.links.knet_links import KnetMaker
 
 SOCKET_NAME = "totemd.sock"
 STOP_MAX_S = 5.0
@@ -152,9 +152,6 @@ class Daemon:
         that tells the other nodes if this daemon crashes.
         """
         if configuration.transport.knet is not None:
-            # Imported here, like all knet code, so that other transports start without it.
-            from totemd.daemon.net.knet import with_key
-
             configuration, read = with_key(configuration), read_configuration
 
             def read_configuration() -> Configuration:
@@ -256,8 +253,6 @@ class Daemon:
         while True:
             try:
                 if self._configuration.transport.knet is not None:
-                    from totemd.daemon.net.knet_transport import KnetTransport
-
                     return KnetTransport(self._configuration, self._epoll)
                 return Transport(self._configuration, self._cannot_send, self._epoll)
             except MachineError as error:
@@ -270,8 +265,6 @@ class Daemon:
         settings = self._configuration.transport.knet
         if settings is None:
             return None
-        from totemd.daemon.net.knet import knet_maker
-
         if settings.hash == "none":
             self._warn_unencrypted("corosync-keygen")
         return knet_maker(settings)
@@ -291,9 +284,6 @@ class Daemon:
             if self._knet is None:
                 self._warn_unencrypted("totemctl cluster keygen")
             return None
-        # Imported here, like all encryption code, so that unencrypted rings start without it.
-        from totemd.daemon.net.encryption import read_keys, seal_maker
-
         keys, warning = read_keys(Path(settings.keyfile))
         if warning is not None:
             self._logger.log("warning", "SEAL", warning)
@@ -306,8 +296,6 @@ class Daemon:
         """
         # A VM that was cloned or restored from a snapshot repeats its packet counters, which is unsafe within one
         # session.
-        from totemd.daemon.net.encryption import new_session
-
         assert self._node.encrypted_envelope is not None
         self._node.log(
             "notice",

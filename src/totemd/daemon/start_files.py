@@ -2,7 +2,6 @@
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from totemd.config import Configuration
 from totemd.config.document import Document
@@ -10,9 +9,13 @@ from totemd.errors import AddressAway, ConfigError
 from totemd.host.configuration import read_configuration, read_text
 from totemd.host.paths import path_exists
 from totemd.host.state import DEFAULT_STATE_DIR
-
-if TYPE_CHECKING:
-    from totemd.managed.change import Change
+lazy from totemd.daemon.managed.configuration_files import committed_change
+lazy from totemd.daemon.managed.own_address import own_node
+lazy from totemd.daemon.managed.provisional_files import load_provisional
+lazy from totemd.daemon.net.encryption import read_keys
+lazy from totemd.daemon.net.knet import with_key
+lazy from totemd.managed.change import Change
+lazy from totemd.managed.editing.provisional import with_addresses
 
 
 def state_dir_of(path: str, option: Path | str | None) -> Path:
@@ -33,8 +36,6 @@ def last_committed(state_dir: Path) -> Change | None:
     # Check for the directory first, so that unmanaged nodes do not import the modules that parse it.
     if not path_exists(state_dir / "changes"):
         return None
-    from totemd.daemon.managed.configuration_files import committed_change
-
     return committed_change(state_dir)
 
 
@@ -52,8 +53,6 @@ def read_committed(
     Raise ConfigError or MachineError if the configuration is unusable. With `address_needed`, raise AddressAway if no
     interface has this node's address.
     """
-    from totemd.daemon.managed.own_address import own_node
-
     # Node addresses can be changed locally while there is no quorum. Such changes override the agreed text.
     text = with_provisional(text, state_dir)
     node = own_node(text, state_dir, node)
@@ -67,22 +66,15 @@ def read_committed(
 
 def with_provisional(text: str, state_dir: Path) -> str:
     """Return the configuration `text` with the addresses that were changed on this host without quorum."""
-    from totemd.daemon.managed.provisional_files import load_provisional
-    from totemd.managed.editing.provisional import with_addresses
-
     return with_addresses(text, load_provisional(state_dir))
 
 
 def check_key(configuration: Configuration) -> list[str]:
     """Return warnings about the ring's key file. Raise ConfigError or MachineError if it is unusable."""
     if configuration.transport.knet is not None:
-        from totemd.daemon.net.knet import with_key
-
         with_key(configuration)
     if configuration.seal is None:
         return []
-    from totemd.daemon.net.encryption import read_keys
-
     _, warning = read_keys(Path(configuration.seal.keyfile))
     return [] if warning is None else [warning]
 

@@ -6,13 +6,12 @@ doctor`.
 """
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.client.records import FailureTimeout
 from totemd.naming import listed, say
-
-if TYPE_CHECKING:
-    from totemd.config.model import Configuration
+lazy from totemd.config.model import Configuration
+lazy from totemd.totem.detector.timing import failover_s
 
 _SOURCES: Final = {
     "silence": "set by totem.silence",
@@ -27,9 +26,6 @@ def configured(configuration: Configuration) -> FailureTimeout:
 
     The result assumes that all nodes run this version of totemd with the same failure timeout.
     """
-    # Imported here because `totemctl status` has to start quickly.
-    from totemd.totem.detector.timing import failover_s
-
     totem = configuration.totem
     return FailureTimeout(
         seconds=totem.silence_s,

@@ -6,14 +6,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_network
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.files import reserved
 from totemd.ha.core.model.paths import DEFINITIONS
-
-if TYPE_CHECKING:
-    from totemd.files.core.reads.committed import CommittedView
-    from totemd.files.core.state import State
+lazy from totemd.files.core.reads.committed import CommittedView
+lazy from totemd.files.core.state import State
 
 ROOT: Final = reserved.FIREWALL
 RULESET: Final = f"{ROOT}/ruleset.nft"

@@ -10,13 +10,16 @@ from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.x509 import GeneralName
+lazy from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from totemd.errors import MachineError
 from totemd.host.state import read_file, replace_file
-
-if TYPE_CHECKING:
-    from cryptography.x509 import GeneralName
 
 CERTIFICATE_FILE: Final = "join_certificate.pem"
 """The file in the state directory (mode 0600) with the TLS key and certificate for enrolling new cluster nodes."""
@@ -78,11 +81,6 @@ def _is_usable(pem: bytes) -> bool:
 
 
 def _generate(names: Iterable[str]) -> bytes:
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "totemd")])
     hosts = [_host(name) for name in names]
@@ -108,8 +106,6 @@ def _generate(names: Iterable[str]) -> bytes:
 
 
 def _host(name: str) -> GeneralName:
-    from cryptography import x509
-
     try:
         return x509.IPAddress(ip_address(name))
     except ValueError:

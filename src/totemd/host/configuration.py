@@ -15,6 +15,7 @@ from totemd.errors import AddressAway, ConfigError, MachineError
 from totemd.host.architecture import is_virtual_machine
 from totemd.host.bounded_files import TooLarge, read_bounded
 from totemd.host.paths import path_is_file
+lazy from totemd.host.addresses import interfaces_with, machine_addresses
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 FIRST_STEPS: Final = (
@@ -56,8 +57,6 @@ def read_configuration(
         raise MachineError(
             f"cannot read the configuration {path}: {error.strerror}; choose one with -c FILE{setup_hint}"
         ) from error
-    from totemd.host.addresses import machine_addresses
-
     configuration = load(
         text,
         file=path,
@@ -90,8 +89,6 @@ def _with_zones_checked(configuration: Configuration, *, running: bool) -> Confi
     `running` is False while the daemon is starting. In that case, raise AddressAway if every address of this node names
     a wrong interface.
     """
-    from totemd.host.addresses import interfaces_with
-
     local, lines = configuration.local, dict(configuration.lines)
     warnings, misplaced = [], []
     for number, address in local.bind_addresses.items():

@@ -20,6 +20,10 @@ from contextlib import suppress
 from functools import cache
 from typing import Final
 
+lazy import trio
+
+lazy from totemd.host.ticks import next_tick
+
 NOTIFY_TIMEOUT_S: Final = 0.5
 """The timeout for sending the startup or shutdown notification to systemd, in case its socket is full."""
 
@@ -83,9 +87,6 @@ async def notify_when_ready(served: Callable[[], bool], ended: Callable[[], bool
     # would make them fail.
     if not os.environ.get("NOTIFY_SOCKET"):
         return
-    # Imported here because the witness uses this module without trio.
-    import trio
-
     with trio.move_on_after(FIRST_RING_S):
         while not served() and not ended():
             await trio.sleep(POLL_INTERVAL_S)
@@ -111,10 +112,6 @@ async def send_watchdog_and_status(summary: Callable[[], str]) -> None:
     """Send watchdog notifications, and the status line whenever it changes, until cancelled."""
     if not os.environ.get("NOTIFY_SOCKET"):
         return
-    import trio
-
-    from totemd.host.ticks import next_tick
-
     watchdog_s = watchdog_period_s()
     period_s = STATUS_PERIOD_S if watchdog_s is None else min(STATUS_PERIOD_S, watchdog_s / WATCHDOG_SHARE)
     last_status = ""

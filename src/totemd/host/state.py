@@ -20,6 +20,7 @@ from totemd.host.bounded_files import read_bounded
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
+lazy from totemd.totem.membership.stored_number import stored_at_start
 
 DEFAULT_STATE_DIR: Final = "/var/lib/totemd"
 
@@ -53,9 +54,6 @@ class StateDirectory:
         Also write a higher number to the file, to reserve a range of ring ids for this run. The write detects an
         unwritable disk at startup.
         """
-        # Imported here, so that processes without a ring do not load its code, which takes 2 MiB.
-        from totemd.totem.membership.stored_number import stored_at_start
-
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:
             seq = 0

@@ -10,14 +10,17 @@ key encrypts only one box (protocol/, chapter "Joining").
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+lazy from cryptography.hazmat.primitives.hashes import SHA256
+lazy from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.managed.identity import KEY_SIZE, Identity
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 BOX_VERSION: Final = 1
 TAG_SIZE: Final = 16
@@ -56,8 +59,6 @@ def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: 
 
     Raise BadPacket if `box` is damaged or was made with a different recipient, sender or context.
     """
-    from cryptography.exceptions import InvalidTag
-
     if not BOX_OVERHEAD_BYTES <= len(box) <= BOX_DATA_MAX + BOX_OVERHEAD_BYTES or box[0] != BOX_VERSION:
         raise BadPacket(
             "bad box",
@@ -95,14 +96,10 @@ def seal_boxes(
 
 def load_key_exchange() -> None:
     """Make the library load what it imports on first use. A lack of descriptors at a key rotation would be fatal."""
-    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-
     X25519PrivateKey.generate()
 
 
 def _exchange(private_key: bytes, public_key: bytes) -> bytes:
-    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
-
     try:
         public = X25519PublicKey.from_public_bytes(public_key)
         return X25519PrivateKey.from_private_bytes(private_key).exchange(public)
@@ -114,9 +111,5 @@ def _exchange(private_key: bytes, public_key: bytes) -> bytes:
 
 
 def _cipher(shared: bytes, sender: bytes, recipient: bytes, ephemeral: bytes) -> AESGCM:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-    from cryptography.hazmat.primitives.hashes import SHA256
-    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
     info = b"totemd box 1" + sender + recipient + ephemeral
     return AESGCM(HKDF(SHA256(), 32, salt=None, info=info).derive(shared))

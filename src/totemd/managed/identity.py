@@ -10,6 +10,8 @@ import json
 from collections.abc import Callable
 from typing import Final
 
+lazy from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
 from totemd.errors import OperatorError
 from totemd.record import record
 
@@ -56,9 +58,6 @@ class Identity:
     @property
     def public_key(self) -> bytes:
         """The X25519 public key, 32 bytes."""
-        # Imported here, so that a daemon without an identity does not load OpenSSL.
-        from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-
         return X25519PrivateKey.from_private_bytes(self.private_key).public_key().public_bytes_raw()
 
     def to_bytes(self) -> bytes:

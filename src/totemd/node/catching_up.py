@@ -5,7 +5,7 @@ from a ring member and applies it. This needs an encrypted ring, and a cluster t
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
@@ -15,10 +15,8 @@ from totemd.managed.identity import Identity
 from totemd.node.context import NodeContext
 from totemd.seal import Credentials, Reason, Verdict
 from totemd.services.changes.api import Outcome
-
-if TYPE_CHECKING:
-    from totemd.node.links.encryption import EncryptedEnvelope
-    from totemd.services.changes.service import ReplicatedConfiguration
+lazy from totemd.node.links.encryption import EncryptedEnvelope
+lazy from totemd.services.changes.service import ReplicatedConfiguration
 
 _TIMER: Final = "catching up"
 

@@ -1,7 +1,7 @@
 """Keeps a node in its ring while its disk fails, for as long as that is safe (protocol/, "A disk that fails")."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.node.context import NodeContext
 from totemd.node.files import Files
@@ -9,9 +9,7 @@ from totemd.node.shutdown import NodeShutdown
 from totemd.node.voting import BOUND_FILE, NodeVoting
 from totemd.totem.core import Core
 from totemd.totem.membership import stored_number
-
-if TYPE_CHECKING:
-    from totemd.node.reporting.reporter import Reporter
+lazy from totemd.node.reporting.reporter import Reporter
 
 RING_FILE: Final = "ringid"
 """Stands for the file with the ring sequence number among the names of state files."""

@@ -1,7 +1,7 @@
 """Publishes this node's marks for shutdowns, and tells its runner those of all members (OWN-18)."""
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.errors import ServiceError
 from totemd.ids import NodeId
@@ -10,9 +10,7 @@ from totemd.ownership.marks import OF_RUNNER, STAKE_SHIFT, STATE_ENTRY, Mark, ma
 from totemd.services.client_entries import ClientEntries
 from totemd.totem.core import Core
 from totemd.wire.witness import Stake
-
-if TYPE_CHECKING:
-    from totemd.node.witness.service import WitnessService
+lazy from totemd.node.witness.service import WitnessService
 
 MARKS_S: Final = 300.0
 """How long the marks outlast the runner. A daemon that still runs then is not going after all."""

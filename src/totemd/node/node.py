@@ -22,7 +22,7 @@ When the write and the waiting effects are done, the caller must call `effects_p
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd import __version__
 from totemd.config.model import Configuration, KnetSettings, TotemParameters, TransportKind
@@ -104,17 +104,15 @@ from totemd.wire.packets import (
 )
 from totemd.wire.service import decode_service_header
 from totemd.wire.witness import Reply, StorageFault
-
-if TYPE_CHECKING:
-    from totemd.knet.link import Link
-    from totemd.node.links.encryption import EncryptedEnvelope, SealMaker
-    from totemd.node.links.knet_links import KnetLinks, KnetMaker
-    from totemd.node.replication import OpenBox
-    from totemd.node.reporting.reporter import Reporter
-    from totemd.node.standing.standing import Standing
-    from totemd.node.witness.service import WitnessService
-    from totemd.services.changes.service import ReplicatedConfiguration
-    from totemd.services.link_trials import LinkTrials
+lazy from totemd.knet.link import Link
+lazy from totemd.node.links.encryption import EncryptedEnvelope, SealMaker
+lazy from totemd.node.links.knet_links import KnetLinks, KnetMaker
+lazy from totemd.node.replication import OpenBox
+lazy from totemd.node.reporting.reporter import Reporter
+lazy from totemd.node.standing.standing import Standing
+lazy from totemd.node.witness.service import WitnessService
+lazy from totemd.services.changes.service import ReplicatedConfiguration
+lazy from totemd.services.link_trials import LinkTrials
 
 SBD_GROUP = b"sbd:cluster\0"
 """The process group that sbd joins on a node with watchdog fencing."""

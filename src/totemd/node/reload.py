@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from totemd.config.model import CmapType, Configuration
 from totemd.config.reload import compare
@@ -12,9 +11,7 @@ from totemd.node.effects import ReadConfiguration
 from totemd.node.settings import LiveSettings
 from totemd.node.timeout_changes import TimeoutChanges
 from totemd.services.cmap import Cmap
-
-if TYPE_CHECKING:
-    from totemd.node.reporting.reporter import Reporter
+lazy from totemd.node.reporting.reporter import Reporter
 
 ReloadDone = Callable[[str | None], None]
 

@@ -5,7 +5,7 @@ the ring's message order.
 """
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.config.reload import compare
@@ -22,9 +22,7 @@ from totemd.services.questions.service import Questions
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.causes import Cause
 from totemd.totem.ring import Ring
-
-if TYPE_CHECKING:
-    from totemd.seal.keys import KeyRing
+lazy from totemd.seal.keys import KeyRing
 
 OpenBox = Callable[[Change], bytes | None]
 """A callback that decrypts the new cluster keys sent with a configuration change. The "box" is their ciphertext.
@@ -166,9 +164,6 @@ class Replication:
         self.write(self.changes.active().text, key_file)
 
     def _parse_keys(self, key_ring: bytes) -> KeyRing | None:
-        # Imported lazily, because an unencrypted ring does not need it.
-        from totemd.seal.keys import KeyRing
-
         try:
             return KeyRing.parse(key_ring)
         except OperatorError as error:

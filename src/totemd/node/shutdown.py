@@ -1,7 +1,7 @@
 """Node shutdown: either clean, with a leave announced to the ring and to clients, or immediate."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.node.context import NodeContext
 from totemd.node.dismissal import Dismissal
@@ -10,9 +10,7 @@ from totemd.services.cpg import Cpg
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
-
-if TYPE_CHECKING:
-    from totemd.node.reporting.reporter import Reporter
+lazy from totemd.node.reporting.reporter import Reporter
 
 LEAVE_TIMEOUT_S: Final = 0.5
 """How long a clean shutdown waits for the ring to deliver this node's votequorum and cpg leave messages."""

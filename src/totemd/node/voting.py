@@ -6,7 +6,7 @@ This module also saves to disk how long peers may keep counting this node's vote
 from collections.abc import Callable, Collection, Mapping
 from math import ceil, inf
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.config.timing import FAILURE_TIMEOUT_MAX_S
@@ -18,9 +18,7 @@ from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
-
-if TYPE_CHECKING:
-    from totemd.node.witness.service import WitnessService
+lazy from totemd.node.witness.service import WitnessService
 
 # After a restart, the file tells the node how long its old promises (quorum leases) may still be valid. The time is the
 # longest failure timeout plus any announced pause.

@@ -1,17 +1,15 @@
 """The results of operations as text, for totemctl's commands and the web UI's agent."""
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.diagnosis.names import node_label
 from totemd.errors import printable
 from totemd.naming import in_ranges, node_name
 from totemd.presentation.times import moment
-
-if TYPE_CHECKING:
-    from totemd.admin.nodes.daemons import Reloaded
-    from totemd.admin.nodes.nodelist import Departure, Removal
-    from totemd.admin.nodes.tickets import NewTicket
+lazy from totemd.admin.nodes.daemons import Reloaded
+lazy from totemd.admin.nodes.nodelist import Departure, Removal
+lazy from totemd.admin.nodes.tickets import NewTicket
 
 SECRETS_NAMED_MAX: Final = 20
 CONFIRMED: Final = "Confirmed: the cluster has quorum with the new configuration."

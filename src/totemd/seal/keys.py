@@ -18,6 +18,7 @@ import zlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
+lazy from hmac import digest
 
 from totemd.errors import OperatorError
 
@@ -189,14 +190,9 @@ def _secret(word: bytes, number: int) -> bytes:
 
 def hkdf_extract(salt: bytes, secret: bytes) -> bytes:
     """Compute HKDF-Extract with SHA-256 (RFC 5869)."""
-    # Import lazily: hmac loads OpenSSL, which an unencrypted ring does not need.
-    from hmac import digest
-
     return digest(salt or bytes(32), secret, "sha256")
 
 
 def hkdf_expand(pseudorandom_key: bytes, info: bytes) -> bytes:
     """Compute the first 32-byte block of HKDF-Expand with SHA-256, which is enough for every key used here."""
-    from hmac import digest
-
     return digest(pseudorandom_key, info + b"\x01", "sha256")

@@ -2,6 +2,9 @@
 
 from typing import Final, Protocol
 
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
 from totemd.ids import NodeId
 from totemd.seal.keys import Key, hkdf_expand, hkdf_extract
 
@@ -27,10 +30,6 @@ class Suite:
 
     def __init__(self, name: str, cluster_id: bytes) -> None:
         """Set up key derivation for a cluster and the cipher `name`, such as "aes256", which must be in SUITES."""
-        # Import lazily: the library takes milliseconds and megabytes to load, and an unencrypted ring does not need it.
-        from cryptography.exceptions import InvalidTag
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-
         self.failures: Final = (InvalidTag, ValueError)
         """The exception types that a failed decryption raises: for a wrong tag, and for a truncated nonce."""
         self._size = SUITES[name]

@@ -2,6 +2,7 @@
 
 import re
 from typing import Any, Final
+lazy import hashlib
 
 import msgpack
 
@@ -58,9 +59,6 @@ class TokenTable:
 
 def sha256(data: bytes) -> bytes:
     """Return the SHA-256 hash of `data`."""
-    # Imported here, so that a daemon without encryption or tokens does not load OpenSSL.
-    import hashlib
-
     return hashlib.sha256(data).digest()
 
 

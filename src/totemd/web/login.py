@@ -12,6 +12,10 @@ from typing import Any, Final, Self
 from totemd.presentation.terminal.command import CommandError, print_json, progress
 from totemd.presentation.terminal.secret_words import read_secret
 from totemd.web.paths import GROUP, LOGIN_SOCKET, SOCKET_VARIABLE
+lazy from totemd.client import blocking
+lazy from totemd.host.core_files import disable_core_dumps
+lazy from totemd.web.agent import carry_out
+lazy from totemd.web.logins import LINK_S, SESSION_S
 
 REPLY_TIMEOUT_S: Final = 10.0
 
@@ -35,9 +39,6 @@ def login(arguments: Namespace) -> int:
 
 def _session_token(role: str) -> str:
     """Ask the daemon for a temporary API token that is named after the user and valid on this node only."""
-    from totemd.client import blocking
-    from totemd.web.logins import LINK_S, SESSION_S
-
     user = re.sub(r"[^A-Za-z0-9._-]", "_", os.environ.get("SUDO_USER") or "root")
     with blocking.connect(name="totemctl web login") as client:
         return client.token_create(f"web-{user}"[:64], role, int(LINK_S + SESSION_S), session=True)
@@ -63,9 +64,6 @@ def _run_ui_commands(service: _Service, arguments: Namespace) -> None:
 
     Continue until Ctrl-C, or until the web server stops.
     """
-    from totemd.host.core_files import disable_core_dumps
-    from totemd.web.agent import carry_out
-
     # The network test reads the cluster's key.
     disable_core_dumps()
     progress(arguments, "waiting for commands from the web UI, to run with your privileges; press Ctrl-C to stop")

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from markdown_it import MarkdownIt
-from markdown_it.token import Token
+lazy from markdown_it import MarkdownIt
+lazy from markdown_it.token import Token
 
 from totemd.host.paths import find_paths, path_is_dir
 from totemd.web.callers import ANONYMOUS, Caller

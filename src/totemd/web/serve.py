@@ -9,9 +9,14 @@ from argparse import Namespace
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from hashlib import sha256
+from importlib.util import find_spec
 from pathlib import Path
 from secrets import token_urlsafe
 from typing import Any, Final
+
+lazy import trio
+lazy from hypercorn.config import Config
+lazy from hypercorn.trio.worker_context import WorkerContext
 
 from totemd.errors import MachineError
 from totemd.host import container
@@ -20,6 +25,25 @@ from totemd.host.web.failure import publish_failure
 from totemd.presentation.terminal.command import CommandError
 from totemd.record import record
 from totemd.web.api.limits import REQUEST_TIMEOUT_S, STREAM_S
+lazy from totemd.host.core_files import disable_core_dumps
+lazy from totemd.host.loop import run_trio
+lazy from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
+lazy from totemd.host.state import read_file, replace_file
+lazy from totemd.web.agent import Agent
+lazy from totemd.web.application import Application
+lazy from totemd.web.connection_quota import SCAN_INTERVAL_S, ConnectionQuota
+lazy from totemd.web.guard import Guard, require_tls
+lazy from totemd.web.http.connection import Connection
+lazy from totemd.web.login_socket import LoginSocket
+lazy from totemd.web.logins import LINK_S, Logins
+lazy from totemd.web.remote.access import Access
+lazy from totemd.web.remote.cluster import watch_settings
+lazy from totemd.web.remote.listener import Listener
+lazy from totemd.web.source import Source
+lazy from totemd.web.views import Views
+
+LIBRARIES: Final = ("hypercorn", "jinja2", "markdown_it", "msgspec", "starlette")
+"""The extra "web"."""
 
 FILES_MAX: Final = 384
 """The web server's limit on open file descriptors, including connections. At the limit, new requests have to wait."""
@@ -70,20 +94,11 @@ def serve(arguments: Namespace) -> int:
 
 
 def _serve(arguments: Namespace) -> int:
-    try:
-        import hypercorn
-        import jinja2
-        import markdown_it
-        import msgspec
-        import starlette
-    except ModuleNotFoundError as error:
-        # Only an installation by pip can lack them.
-        advice = f"in totemd's source tree, run {sys.executable} -m pip install '.[web]'"
-        raise CommandError(f"the web UI needs a missing library ({error.name}): {advice}") from None
-    del hypercorn, jinja2, markdown_it, msgspec, starlette
-    from totemd.host.core_files import disable_core_dumps
-    from totemd.host.loop import run_trio
-
+    # Only an installation by pip can lack them.
+    for library in LIBRARIES:
+        if find_spec(library) is None:
+            advice = f"in totemd's source tree, run {sys.executable} -m pip install '.[web]'"
+            raise CommandError(f"the web UI needs a missing library ({library}): {advice}")
     disable_core_dumps()
     os.umask(0o077)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -93,21 +108,6 @@ def _serve(arguments: Namespace) -> int:
 
 
 async def _run(arguments: Namespace) -> None:
-    import trio
-
-    from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
-    from totemd.web.agent import Agent
-    from totemd.web.application import Application
-    from totemd.web.connection_quota import SCAN_INTERVAL_S, ConnectionQuota
-    from totemd.web.guard import Guard, require_tls
-    from totemd.web.login_socket import LoginSocket
-    from totemd.web.logins import LINK_S, Logins
-    from totemd.web.remote.access import Access
-    from totemd.web.remote.cluster import watch_settings
-    from totemd.web.remote.listener import Listener
-    from totemd.web.source import Source
-    from totemd.web.views import Views
-
     access = Access(arguments, _log)
     await access.refresh()
     logins, tokens = Logins(), Tokens(arguments.state_dir)
@@ -192,11 +192,6 @@ def _runs_only_for_remote_access() -> bool:
 
 def _handler(application: Any) -> Callable[[Any], Awaitable[None]]:
     """Return a function that serves one connection with an ASGI application."""
-    from hypercorn.config import Config
-    from hypercorn.trio.worker_context import WorkerContext
-
-    from totemd.web.http.connection import Connection
-
     config = Config()
     config.keep_alive_timeout = config.ssl_handshake_timeout = IDLE_S
     config.read_timeout = READ_TIMEOUT_S
@@ -211,8 +206,6 @@ class Tokens:
 
     def __init__(self, state_dir: Path) -> None:
         """Load the hash of the /metrics bearer token from `state_dir`, if one is saved. May raise MachineError."""
-        from totemd.host.state import read_file
-
         self._file = state_dir / TOKEN_FILE
         self.hashed = (read_file(self._file, 1000) or b"").decode("ascii", "replace").strip()
 
@@ -221,8 +214,6 @@ class Tokens:
 
         Raise CommandError if `given` is invalid, or MachineError if the token's hash cannot be stored.
         """
-        from totemd.host.state import replace_file
-
         if given is not None and (not isinstance(given, str) or len(given) < TOKEN_LENGTH_MIN or not given.isascii()):
             raise CommandError(
                 f"invalid token: expected at least {TOKEN_LENGTH_MIN} characters; generate one with totemctl web token"

@@ -107,6 +107,7 @@ def test_a_rejection_is_reported_with_its_exit_status(run, daemon, capsys, code,
 @pytest.fixture
 def create(tmp_path, monkeypatch):
     own = [("127.0.0.1", 8), ("192.0.2.1", 24), ("192.0.2.7", 24), ("198.51.100.1", 24)]
+    monkeypatch.setattr(cluster_create, "machine_subnets", lambda: own)
     monkeypatch.setattr("totemd.host.addresses.machine_subnets", lambda: own)
     monkeypatch.setattr(cluster_create, "_other_sender", lambda *_: "")
     where = ["--config", f"{tmp_path}/c", "--state-dir", f"{tmp_path}/s", "--keyfile", f"{tmp_path}/k"]

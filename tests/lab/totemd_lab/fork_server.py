@@ -35,7 +35,7 @@ PROGRAMS: Final = {
         "cli.commands_ring cli.cluster.status cli.cluster.change cli.cluster.create cli.cluster.join "
         "cli.cluster.members cli.cluster.parsers"
     ),
-    "totemd.cli.files_daemon": "files.store.server files.store.store",
+    "totemd.cli.files_daemon": "cli.files.serve files.store.server files.store.store",
 }
 """The supported programs, each with the modules below `totemd` that it imports lazily in some release."""
 

@@ -17,6 +17,7 @@ from totemd.diagnosis.health.measure import TIMEOUT_S, measure
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.health.registry import diagnose, evaluate, without_daemon
 from totemd.diagnosis.names import names_of
+lazy from totemd.diagnosis.startup import why_not_running
 
 EVENTS: Final = 1000
 """The number of recent history events that are searched for the cause of a problem."""
@@ -64,9 +65,6 @@ def diagnosed(
             raise
         if isinstance(error.__context__, TimeoutError):
             return (found("hang.local"),), {}
-        # Imported here, because the command must start quickly if the daemon runs.
-        from totemd.diagnosis.startup import why_not_running
-
         return (why_not_running(error, config, state_dir),), {}
 
 

@@ -18,6 +18,7 @@ from totemd.diagnosis.names import names_of, node_label, with_names
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.pauses import PAUSE_MAX_S
+lazy from totemd.admin.nodes import evacuation
 
 MOVE_TIMEOUT_S: Final = 80.0
 """How long a shutdown waits for a drain."""
@@ -200,18 +201,15 @@ def kill_node(
 )
 def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force: _Force = False) -> Shutdown:
     """Make a node's daemon leave the ring cleanly and exit, unless one of its clients objects."""
-    # Imported here, so that `totemctl node pause` starts quickly.
-    from totemd.admin.nodes.evacuation import move_before_shutdown, move_if_scheduled, spare_own_shell
-
     client = session.daemon
     nodeid = client.welcome.nodeid if node is None else session.member(node).nodeid
     if is_here := nodeid == client.welcome.nodeid:
-        spare_own_shell(session)
+        evacuation.spare_own_shell(session)
     # Scripts use the plain command to stop one host after the other, like `systemctl stop totemd`.
     force = force or (session.is_local and node is None)
     spare_quorum(session, nodeid, force=force)
     if stops_runner := is_here and session.is_local and has_runner(session.socket):
-        move_if_scheduled(session, nodeid, MOVE_TIMEOUT_S)
+        evacuation.move_if_scheduled(session, nodeid, MOVE_TIMEOUT_S)
         # Unlike a drain, this also works without quorum, and stops a service that no other node can run.
         session.progress("moving this node's highly available services to other nodes")
         if not stop_runner(is_going=True):
@@ -219,7 +217,7 @@ def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force
                 "cannot move highly available services to other nodes before the shutdown: run this command as root"
             )
     else:
-        move_before_shutdown(session, nodeid, MOVE_TIMEOUT_S)
+        evacuation.move_before_shutdown(session, nodeid, MOVE_TIMEOUT_S)
     result = Shutdown(nodeid, names_of(client.nodes()).get(nodeid) or "")
     try:
         # A node may have failed while the services moved.

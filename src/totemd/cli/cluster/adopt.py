@@ -41,6 +41,7 @@ from totemd.presentation.terminal.command import (
 from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED, print_error
 from totemd.presentation.terminal.secret_words import read_secret
 from totemd.services.changes.majorities import can_go_back
+lazy from totemd.cli.daemon import DEFAULT_STATE_DIR
 
 # Only the short secret code is needed. But the user may pipe in the whole output of the first node, which lists all
 # node names before the code.
@@ -83,8 +84,6 @@ def adopt(arguments: Namespace) -> int:
 
 def _state_dir(arguments: Namespace) -> Path:
     """Return the daemon's state directory."""
-    from totemd.cli.daemon import DEFAULT_STATE_DIR
-
     written = None
     with suppress(OSError, ConfigError):
         written = value_of(parse(read_text(Path(arguments.config)), arguments.config), "system", "state_dir")

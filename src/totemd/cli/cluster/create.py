@@ -21,6 +21,7 @@ from totemd.managed.editing.nodelist import ListedNode, check_cluster_name, new_
 from totemd.managed.identity import new_identity
 from totemd.naming import name_and_id
 from totemd.presentation.terminal.command import print_result
+lazy from totemd.host.addresses import machine_subnets
 
 # A short time is enough, because a running ring sends several packets per second.
 LISTEN_S: Final = 1.0
@@ -97,8 +98,6 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
 
 def _subnet_warnings(addresses: list[str]) -> list[str]:
     """Return a warning for each link address that shares a subnet with another, as those links may fail together."""
-    from totemd.host.addresses import machine_subnets
-
     subnets = {address: ip_interface(f"{address}/{prefix}").network for address, prefix in machine_subnets()}
     found = {}
     for one, other in combinations(filter(subnets.__contains__, addresses), 2):

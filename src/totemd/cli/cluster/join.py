@@ -50,6 +50,7 @@ from totemd.presentation.terminal.operations import local_session
 from totemd.presentation.terminal.secret_words import read_secret
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
+lazy from totemd.cli.cluster import guards
 
 POLL_S: Final = 0.2
 GUARDS_MIN_S: Final = 30.0
@@ -352,8 +353,6 @@ class _Attempt:
 
 
 def _install_guards(data: bytes) -> None:
-    from totemd.cli.cluster import guards
-
     try:
         guards.install(data)
     except (OSError, InvalidDocument) as error:

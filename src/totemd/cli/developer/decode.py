@@ -14,6 +14,8 @@ from totemd.cli.developer.pcap import read_datagrams
 from totemd.errors import OperatorError
 from totemd.knet.cipher import KEY_SIZE_MAX, KEY_SIZE_MIN
 from totemd.record import record
+lazy from totemd_protocol.describe import describe, jsonable
+lazy from totemd_protocol.words import words_for
 
 DATA_BYTES_SHOWN: Final = 32
 """The number of bytes of a packet's binary field that text output shows. JSON output shows all of them."""
@@ -74,8 +76,6 @@ def run(source: str, *, as_json: bool, limit: int | None, keyfiles: Sequence[str
 
 def json_line(packet: DecodedPacket) -> str:
     """Format the packet as one line of JSON. Bytes that are not printable ASCII become {"hex": ...}."""
-    from totemd_protocol.describe import jsonable
-
     line: dict[str, Any] = {"size": packet.size, "packet": jsonable(packet.description)}
     if packet.frame:
         where = {"frame": packet.frame, "time": packet.time_s, "source": packet.source, "to": packet.destination}
@@ -111,8 +111,6 @@ def _read_key(path: str) -> bytes:
 
 
 def _decode_capture(path: str, keys: Sequence[bytes]) -> Iterator[DecodedPacket]:
-    from totemd_protocol.describe import describe
-
     for datagram in read_datagrams(path):
         yield DecodedPacket(
             datagram.frame,
@@ -125,8 +123,6 @@ def _decode_capture(path: str, keys: Sequence[bytes]) -> Iterator[DecodedPacket]
 
 
 def _decode_hex(text: str, keys: Sequence[bytes]) -> DecodedPacket:
-    from totemd_protocol.describe import describe
-
     digits = text.translate(_HEX_SEPARATORS)
     digits = digits[2:] if digits[:2] in ("0x", "0X") else digits
     try:
@@ -175,8 +171,6 @@ def _is_ring(value: dict[str, Any]) -> bool:
 
 
 def _value(kind: str, key: str, value: Any) -> str:
-    from totemd_protocol.words import words_for
-
     if isinstance(value, dict):
         return f"{value['rep']:x}.{value['seq']:x}"
     if isinstance(value, bytes):

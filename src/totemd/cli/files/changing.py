@@ -17,6 +17,7 @@ from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.operations import call, print_outcome
+lazy from totemd.admin.files.importing import upload_directory
 
 
 def put(arguments: Namespace) -> int:
@@ -57,9 +58,6 @@ def _read_file(source: BinaryIO) -> bytes:
 
 
 def _put_directory(arguments: Namespace) -> int:
-    # Imported here because it loads SQLite and tarfile, which the other commands do not need.
-    from totemd.admin.files.importing import upload_directory
-
     if arguments.file in (None, "-") or not path_is_dir(Path(arguments.file)):
         raise CommandError("with -r, the FILE argument must name a local directory to upload")
     if arguments.secret:

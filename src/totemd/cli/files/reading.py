@@ -21,6 +21,8 @@ from totemd.files.mount.mountpoint import about_local_files
 from totemd.naming import abbreviated
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, print_json
+lazy from totemd.diagnosis.health.file_checks import accepts_writes, depends_on
+lazy from totemd.diagnosis.health.measure import surveyed
 
 WRITABLE: Final = 0
 READ_ONLY: Final = 2
@@ -51,10 +53,6 @@ def status(arguments: Namespace) -> int:
 
 def _hindrance(files: Files, found: dict[str, Any]) -> dict[str, Any]:
     """Return corrections to the status of a store that accepts writes, if too few replicas can store them."""
-    # Imported here, because the other commands must start quickly.
-    from totemd.diagnosis.health.file_checks import accepts_writes, depends_on
-    from totemd.diagnosis.health.measure import surveyed
-
     store = surveyed(files, found)
     names = {copy.nodeid: copy.name for copy in store.copies}
     if (accepted := accepts_writes(store)).failed:

@@ -14,6 +14,7 @@ from totemd.errors import printable
 from totemd.naming import named
 from totemd.presentation.findings import check_reports, health_report, health_summary
 from totemd.presentation.terminal.command import print_json
+lazy from totemd.diagnosis.startup import cannot_start
 
 
 def health(arguments: Namespace) -> int:
@@ -47,7 +48,4 @@ def _results(arguments: Namespace) -> tuple[tuple[Finding, ...], dict[int, str]]
     except TotemdClientError as error:
         if not isinstance(error, CannotConnect | ConnectionLost) or isinstance(error.__context__, PermissionError):
             return without_daemon(found("unknown.access", text=str(error))), {}
-        # Imported here, because the command must start quickly if the daemon runs.
-        from totemd.diagnosis.startup import cannot_start
-
         return without_daemon(cannot_start(arguments.socket) or found("daemon", error=str(error))), {}

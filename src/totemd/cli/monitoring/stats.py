@@ -8,6 +8,10 @@ from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.presentation import render
 from totemd.presentation.terminal.command import connect, print_json
 from totemd.presentation.terminal.command_line import WrongUsage
+lazy from totemd.admin.monitoring.state import observed
+lazy from totemd.client import prometheus
+lazy from totemd.diagnosis.health.metrics import metrics_text
+lazy from totemd.host.state import replace_file
 
 
 def stats(arguments: Namespace) -> int:
@@ -27,11 +31,6 @@ def stats(arguments: Namespace) -> int:
 def _for_prometheus(arguments: Namespace) -> int:
     if arguments.json:
         raise WrongUsage("--json cannot be combined with --prometheus or --textfile")
-    # Imported here because the Prometheus library is slow to load.
-    from totemd.admin.monitoring.state import observed
-    from totemd.client import prometheus
-    from totemd.diagnosis.health.metrics import metrics_text
-
     try:
         with connect(arguments) as client:
             text = metrics_text(observed(client, client.status(), arguments.socket, routine=True), client.metrics())
@@ -50,7 +49,5 @@ def _put(arguments: Namespace, text: bytes) -> None:
         # Write bytes, so that the terminal's encoding has no effect.
         sys.stdout.buffer.write(text)
         return
-    from totemd.host.state import replace_file
-
     # The file must be readable by the exporter, which runs as a separate user.
     replace_file(Path(arguments.textfile), text, 0o644)

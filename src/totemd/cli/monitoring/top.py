@@ -14,6 +14,7 @@ from totemd.errors import printable
 from totemd.presentation.health_summary import verdict_facts
 from totemd.presentation.terminal.colours import Colour, Painter
 from totemd.presentation.terminal.command import connect, print_json
+lazy from totemd.cli.monitoring.top_screen import show
 
 SAMPLE_INTERVAL_S: Final = 1.0
 """The time between the two samples from which `totemctl top --once` computes its per-second rates."""
@@ -27,9 +28,6 @@ def top(arguments: Namespace) -> int:
         return _stream_json(arguments)
     if arguments.once or not sys.stdout.isatty():
         return _once(arguments)
-    # Only the live view needs curses, which some Python builds lack.
-    from totemd.cli.monitoring.top_screen import show
-
     show(_pages(arguments), arguments.every, END_KEYS)
     return 0
 

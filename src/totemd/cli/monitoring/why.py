@@ -11,6 +11,8 @@ from totemd.presentation.findings import explanation_lines, explanations
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import print_json
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
+lazy from totemd.ha.status import failure_logs
+lazy from totemd.presentation.terminal.operations import local_session
 
 
 def why(arguments: Namespace) -> int:
@@ -29,10 +31,6 @@ def why(arguments: Namespace) -> int:
 
 def _print_failure_logs(arguments: Namespace, names: Collection[str]) -> None:
     """Print the logs that this user may read. They are not in the findings, which alerts send to others."""
-    # Imported here, because the command must start quickly.
-    from totemd.ha.status import failure_logs
-    from totemd.presentation.terminal.operations import local_session
-
     with local_session(arguments) as session:
         view = session.services.view()
     for name in view.names:

@@ -25,6 +25,7 @@ from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, Wrong
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.operations import call
 from totemd.record import replace
+lazy from totemd.admin.disasters import lost_disk
 
 _DRY_RUN: Final = "Dry run: nothing was changed."
 
@@ -129,8 +130,6 @@ def takeover(arguments: Namespace) -> int:
 
 def accept_data_loss(arguments: Namespace) -> int:
     """Run `totemctl service accept-data-loss`."""
-    from totemd.admin.disasters import lost_disk
-
     with open_session(arguments) as session:
         done = lost_disk.accept_data_loss(session, arguments.name, arguments.yes)
     needs_yes = done.losses and not done.changed

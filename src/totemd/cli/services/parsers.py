@@ -5,6 +5,8 @@ from typing import Final
 
 from totemd.cli.files.times import parse_time
 from totemd.presentation.terminal.command_line import Commands, seconds
+lazy from totemd.cli.services.file_parsers import add_file_commands
+lazy from totemd.cli.services.options import add_settings, setting_key
 
 TIMEOUT_S: Final = 300.0
 
@@ -104,10 +106,6 @@ _OPERATIONS: Final = {
 
 def add_commands(commands: Commands) -> None:
     """Add the subcommands of `totemctl service`."""
-    # Imported here, so that the commands of `totemctl node` do not load the services' model.
-    from totemd.cli.services.file_parsers import add_file_commands
-    from totemd.cli.services.options import add_settings, setting_key
-
     add = _add_change_command(
         commands,
         "add",

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.config.nodes import address_advice
@@ -13,9 +13,7 @@ from totemd.daemon.managed.provisional_files import delete_provisional, load_pro
 from totemd.errors import TotemdError
 from totemd.managed.editing.editor import EditedText
 from totemd.managed.editing.provisional import address_changes
-
-if TYPE_CHECKING:
-    from totemd.daemon.managed.address_query import AddressQuery
+lazy from totemd.daemon.managed.address_query import AddressQuery
 
 QUERY_S: Final = 5.0
 """Interval at which a node that lacks its configured address asks the other nodes again whether it has a new one."""
@@ -87,9 +85,6 @@ class AddressSearch:
                 )
 
     def _ask_again(self) -> None:
-        # Imported here because a normal start does not need it.
-        from totemd.daemon.managed.address_query import AddressQuery
-
         self.close()
         self._next_query_at = time.monotonic() + QUERY_S
         # The daemon reports a missing key or a port in use when it starts.

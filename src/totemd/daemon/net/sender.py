@@ -2,15 +2,12 @@
 
 import socket
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from totemd.daemon.net.segments import REFUSALS, can_segment, runs, send_together
 from totemd.daemon.syscalls import send_to_many
 from totemd.limits import DATAGRAM_SIZE_MAX
-
-if TYPE_CHECKING:
-    from totemd.knet.link import Link
-    from totemd.node.links.networks import MulticastTarget
+lazy from totemd.knet.link import Link
+lazy from totemd.node.links.networks import MulticastTarget
 
 type Target = tuple[str, int]
 

@@ -8,7 +8,7 @@ import select
 import socket
 from collections import Counter
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration, TransportKind
 from totemd.config.transport import link_port
@@ -21,11 +21,9 @@ from totemd.errors import MachineError
 from totemd.ids import NodeId
 from totemd.node.links.arrival import ReadOrder
 from totemd.node.links.envelope import Datagram
-
-if TYPE_CHECKING:
-    from totemd.daemon.net.extra_links import ExtraLinks
-    from totemd.node.links.encryption import EncryptedEnvelope
-    from totemd.node.links.networks import Networks
+lazy from totemd.daemon.net.extra_links import ExtraLinks
+lazy from totemd.node.links.encryption import EncryptedEnvelope
+lazy from totemd.node.links.networks import Networks
 
 BATCH_MAX: Final = 600
 """Approximate maximum of datagrams read per wake-up, so that clients and timers get their turn under any flood."""

@@ -36,6 +36,8 @@ from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
 from totemd.naming import node_name
+lazy from totemd.daemon.net.encryption import read_keys
+lazy from totemd.daemon.net.knet import read_protection
 
 FAILOVER_LONG_S: Final = 30.0
 # Roughly the space needed by a large corosync.conf and its earlier versions.
@@ -297,12 +299,8 @@ def _check_key_content(path: Path, configuration: Configuration, protection_mode
     knet, key_details = configuration.transport.knet, ""
     try:
         if knet is not None:
-            from totemd.daemon.net.knet import read_protection
-
             read_protection(knet)
         else:
-            from totemd.daemon.net.encryption import read_keys
-
             keys, _ = read_keys(path)
             key_details = f", key {keys.sending.ident.hex()}"
             key_details += f", and {len(keys.accepted)} more are accepted" if keys.accepted else ""

@@ -5,7 +5,9 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from cryptography.x509 import load_pem_x509_certificate
 
 from totemd.client import blocking
 from totemd.client import files as file_requests
@@ -27,9 +29,10 @@ from totemd.ha.status import View
 from totemd.host.web.settings import AUTHORITY, SETTINGS
 from totemd.measures import SLOW_COUNT, SLOW_S
 from totemd.record import replace
-
-if TYPE_CHECKING:
-    from totemd.firewall.endpoints import CutOff
+lazy from totemd.diagnosis.store_startup import store_absence
+lazy from totemd.firewall.endpoints import CutOff, cut_off
+lazy from totemd.ha.storage.drbd.core import Disk
+lazy from totemd.ha.storage.drbd.resource import devices
 
 TIMEOUT_S: Final = 3.0
 """The default number of seconds that a health check waits for each reply, test message or test write."""
@@ -107,9 +110,6 @@ def _with_authority(state: Measured, socket: str | None, timeout_s: float) -> Me
         with opened(files_at(socket, CLIENT_NAME, timeout_s)) as files:
             files.stat(SETTINGS)
             text = files.get(AUTHORITY).data or b""
-        # Imported here, because the commands must start quickly.
-        from cryptography.x509 import load_pem_x509_certificate
-
         certificate = load_pem_x509_certificate(text)
     except ValueError:
         return replace(state, authority_error=f"{AUTHORITY} is damaged: run totemctl web enable")
@@ -121,10 +121,6 @@ def _with_authority(state: Measured, socket: str | None, timeout_s: float) -> Me
 
 
 def _read_outdated_disks() -> tuple[str, ...]:
-    # Imported here, because the commands must start quickly.
-    from totemd.ha.storage.drbd.core import Disk
-    from totemd.ha.storage.drbd.resource import devices
-
     behind = (Disk.OUTDATED, Disk.INCONSISTENT)
     with suppress(OSError):
         return tuple(f"/dev/drbd{minor}" for minor, volume in devices().items() if volume.disk in behind)
@@ -137,9 +133,6 @@ def _read_firewall(
     with suppress(TotemdClientError), opened(files_at(socket, CLIENT_NAME, timeout_s)) as files:
         if not (shared := read_shared(files)).is_enabled:
             return shared, ()
-        # Imported here, because the commands must start quickly.
-        from totemd.firewall.endpoints import cut_off
-
         return shared, cut_off(files, shared, nodes, view.snapshot if view else None)
     return None, ()
 
@@ -264,9 +257,6 @@ def _measure_store(
             return found("unknown.access", text=text), None, None
         if timeout_s < CONCLUSIVE_S and time.monotonic() >= began + timeout_s:
             return _timed_out("totemd-files did not answer", timeout_s), None, None
-        # Imported here, because `totemctl status` must start quickly.
-        from totemd.diagnosis.store_startup import store_absence
-
         return store_absence(socket, error), None, None
     return passed("totemd-files answers"), status, commit
 

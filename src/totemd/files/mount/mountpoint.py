@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
+lazy import tempfile
 
 from totemd.errors import MachineError, OperatorError, printable
 from totemd.files import MOUNTPOINT
@@ -206,9 +207,6 @@ def _protect_unmounted(directory: Path, *, move_aside: bool) -> None:
 
 
 def _move_aside(directory: Path) -> None:
-    # Imported here: only the `guard` command needs it, and the mount would keep it in memory.
-    import tempfile
-
     prefix = f"{directory.name}{_LOCAL_FILES_INFIX}{time.strftime('%Y%m%d-%H%M%S')}-"
     # Only root may enter it.
     aside = Path(tempfile.mkdtemp(prefix=prefix, dir=directory.parent))

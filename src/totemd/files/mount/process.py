@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Final
+lazy import traceback
 
 from totemd.errors import MachineError, OperatorError
 from totemd.files.mount.calls import StoreCalls
@@ -205,8 +206,6 @@ def _run_server(
         Threads(device, Requests(operations, began), log).run()
         status = 0
     except BaseException:
-        import traceback
-
         traceback.print_exc()
     finally:
         os._exit(status)

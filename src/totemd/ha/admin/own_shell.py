@@ -14,14 +14,12 @@ from totemd.ha.status import View
 from totemd.host.paths import path_exists
 from totemd.host.processes import process_stat
 from totemd.ids import NodeId
+lazy from totemd.ha.mounts import table, users
 
 
 def check(name: str, units: Iterable[str]) -> None:
     """Raise Refused if this process or an ancestor uses a mount among these units of a service."""
     for unit in (one for one in units if one.endswith(".mount")):
-        # Imported here, because most commands stop no mount.
-        from totemd.ha.mounts import table, users
-
         path, lineage = table.mount_point(unit), _lineage()
         if found := ", ".join(f"{lineage[pid]} (pid {pid})" for pid in users.using([path], lineage)):
             text = (

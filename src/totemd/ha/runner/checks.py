@@ -12,8 +12,9 @@ from contextlib import suppress
 from functools import cache, lru_cache, partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import urlsplit
+lazy import ssl
 
 import trio
 
@@ -26,10 +27,6 @@ from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.tasks import has_free_tasks
 from totemd.host.shortage.threads import has_idle_thread, in_thread
 from totemd.limits import SERVICES_MAX
-
-if TYPE_CHECKING:
-    import ssl
-
 
 OUTPUT_MAX: Final = 2000
 """How many bytes from the end of a failed command's output are logged."""
@@ -170,8 +167,6 @@ async def _request(url: str) -> str:
 
 @cache
 def _tls_context() -> ssl.SSLContext:
-    import ssl
-
     # The check sends no secret, and neither a restart nor a move would repair a certificate.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -19,6 +19,14 @@ from totemd.ha.runner.deadman import Deadman, replace_switch
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
 from totemd.host.service_manager import notify_service_manager
 from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
+lazy from totemd.ha.agents import ocf
+lazy from totemd.ha.runner.guests import containers
+lazy from totemd.ha.runner.guests.qemu import lifecycle
+lazy from totemd.ha.runner.process import serve
+lazy from totemd.ha.storage import lvm
+lazy from totemd.ha.storage.drbd import commands
+lazy from totemd.host.loop import run_trio
+lazy from totemd.host.shortage.crashes import note_clean_stop, note_start
 
 EXAMPLES: Final = """\
 examples:
@@ -103,18 +111,12 @@ def main() -> int:
         elif arguments.command == "hold":
             _announce_restart()
         elif arguments.command == "lvm":
-            from totemd.ha.storage import lvm
-
             (lvm.start if arguments.action == "start" else lvm.stop)(arguments.name)
         elif arguments.command == "ocf":
             _run_agent(arguments.action, arguments.name)
         elif arguments.command == "container":
-            from totemd.ha.runner.guests import containers
-
             (containers.start if arguments.action == "start" else containers.clean_up)(arguments.kind, arguments.name)
         elif arguments.command == "qemu":
-            from totemd.ha.runner.guests.qemu import lifecycle
-
             lifecycle.main(arguments.action, arguments.name)
         elif arguments.command == "drbd":
             return _drbd(arguments.action, arguments.name or os.environ.get("DRBD_RESOURCE", ""))
@@ -140,10 +142,6 @@ def _run(device: Path) -> None:
     gc.collect()
     gc.freeze()
     deadman = Deadman()
-    from totemd.ha.runner.process import serve
-    from totemd.host.loop import run_trio
-    from totemd.host.shortage.crashes import note_start
-
     note_start(RUN)
     run_trio(serve, Watchdog(device), deadman)
 
@@ -154,8 +152,6 @@ def _clean_up() -> None:
     replace_switch()
     # Only systemd knows of every clean stop: a runner that still waits for the daemon dies of the signal.
     if os.environ["SERVICE_RESULT"] == "success":
-        from totemd.host.shortage.crashes import note_clean_stop
-
         note_clean_stop(RUN)
 
 
@@ -163,8 +159,6 @@ def _drbd(action: str, name: str) -> int:
     # DRBD sends no writes to the peer while it waits for this handler, whose result it ignores.
     if action == "unfence-peer" and os.fork():
         return 0
-    from totemd.ha.storage.drbd import commands
-
     return commands.main(action, unescape(name))
 
 
@@ -176,8 +170,6 @@ def _run_agent(action: str, instance: str) -> None:
         # A start that has lost its parent must not outlast the stop.
         for cgroup in cgroups.find([unit]):
             cgroups.kill_each(cgroup)
-    from totemd.ha.agents import ocf
-
     name = unescape(instance)
     if action == "start":
         ocf.run(name, lambda: cgroups.processes(unit) - {os.getpid()})

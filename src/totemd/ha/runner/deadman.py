@@ -15,6 +15,8 @@ from contextlib import contextmanager, suppress
 from math import inf
 from typing import Final, NamedTuple
 
+lazy import trio
+
 from totemd.admin.service_units import RUNNER_UNIT
 from totemd.ha.deadlines import Pulse
 from totemd.ha.runner import cgroups
@@ -133,8 +135,6 @@ class Deadman:
 
     async def confirm(self) -> None:
         """Wait until the child has all that it needs for the watched services. Raise OSError if it has not."""
-        import trio
-
         for _ in range(CONFIRM_TRIES):
             await self._answered(self._send("wake", None))
             if not self.problem:
@@ -144,8 +144,6 @@ class Deadman:
 
     async def take_over(self) -> None:
         """Kill the earlier switch once this one is ready. Otherwise it ends by itself, after the last deadline."""
-        import trio
-
         while self._has_predecessors():
             with suppress(OSError):
                 await self.confirm()
@@ -191,8 +189,6 @@ class Deadman:
 
     async def run(self, changed: Callable[[], None]) -> None:
         """Read the child's answers, and replace it if it dies. Call `changed` when `problem` has changed."""
-        import trio
-
         self._killer.reserve(1)
         problem = ""
         while True:
@@ -209,8 +205,6 @@ class Deadman:
                 self._waiting.pop()()
 
     async def _answered(self, number: int) -> None:
-        import trio
-
         while self._channel is not None and self._status.number < number:
             news, child = trio.Event(), self._child
             self._waiting.append(news.set)

@@ -3,12 +3,9 @@ nothing.
 """
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    # An unencrypted ring does not load the encryption code.
-    from totemd.seal.keys import Key
-    from totemd.seal.seal import Seal
+lazy from totemd.seal.keys import Key
+lazy from totemd.seal.seal import Seal
 
 
 class ClusterKeys:

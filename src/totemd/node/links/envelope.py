@@ -7,7 +7,7 @@ sending. It may also have timers, and send its own traffic with `SendNow`.
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from totemd.config.model import Configuration, KnetSettings, TotemParameters
 from totemd.groups.layer import Groups
@@ -19,11 +19,8 @@ from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap, Statistics
 from totemd.services.links import Network
 from totemd.totem.ring import Ring
-
-if TYPE_CHECKING:
-    # An unencrypted ring loads neither knet nor the encryption code.
-    from totemd.knet.link import Link
-    from totemd.seal.verdict import Verdict
+lazy from totemd.knet.link import Link
+lazy from totemd.seal.verdict import Verdict
 
 type Sender = NodeId | str
 """The sender of a datagram: its node id if the transport authenticates senders, otherwise the numeric source

@@ -1,16 +1,13 @@
 """Builds the log lines, status fields and warnings that report whether the network links to other nodes are up."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.naming import listed, say
 from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
-
-if TYPE_CHECKING:
-    # Imported only for typing, because an unencrypted ring does not need knet.
-    from totemd.knet.link import Link
+lazy from totemd.knet.link import Link
 
 type LinkChanged = Callable[["Link", Collection["Link"]], None]
 """Type of the callback for a link that went up or down. It receives that link, and all links to the same peer."""

@@ -5,7 +5,7 @@ the member with the lowest id in the largest of the previous rings records it. S
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd import __version__
 from totemd.errors import refusal_sentence
@@ -29,10 +29,8 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, Departure
 from totemd.totem.membership.state import State
 from totemd.totem.ring import Ring
-
-if TYPE_CHECKING:
-    from totemd.knet.link import Link
-    from totemd.services.changes.service import ReplicatedConfiguration
+lazy from totemd.knet.link import Link
+lazy from totemd.services.changes.service import ReplicatedConfiguration
 
 # One cable can affect the links to several nodes, and that should be a single event.
 LINKS_S: Final = 1.0

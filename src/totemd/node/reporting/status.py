@@ -1,7 +1,7 @@
 """Builds the daemon's replies to the client requests `status` and `nodes` (protocol/, chapter "Native socket")."""
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from totemd import __version__
 from totemd.config.model import HASH_ONLY_SUFFIX, Configuration, NodeEntry
@@ -30,10 +30,6 @@ from totemd.sync.engine import SyncEngine
 from totemd.totem.api import RingMembership
 from totemd.totem.capabilities import VERSION
 from totemd.totem.ring import Ring
-
-if TYPE_CHECKING:
-    # A node with an unencrypted ring never loads this module.
-    pass
 
 BACKLOGS_LISTED_MAX = 5
 

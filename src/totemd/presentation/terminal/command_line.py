@@ -13,11 +13,14 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn
+lazy import json
+lazy import textwrap
 
 from totemd import __version__, limits
 from totemd.durations import Duration
 from totemd.errors import TotemdError, printable, printable_lines
 from totemd.spellings import SHORT_OPTIONS
+lazy from totemd.host.container_advice import suited
 
 EXIT_OK: Final = 0
 EXIT_ERROR: Final = 1
@@ -74,9 +77,6 @@ class Help(argparse.RawDescriptionHelpFormatter):
     """A help formatter that wraps prose to the terminal width and preserves indented examples and tables."""
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
-        # Imported lazily, as in argparse, because only help output needs it.
-        import textwrap
-
         lines: list[str] = []
         prose: list[str] = []
         for line in [*text.strip("\n").split("\n"), ""]:
@@ -227,16 +227,10 @@ def print_error(text: str, status: int, *, as_json: bool, also_as_result: bool =
     With `as_json`, print a JSON object that holds the message and the exit `status`. If `also_as_result` is set too,
     repeat that object on standard output.
     """
-    # Imported lazily, like json below.
-    from totemd.host.container_advice import suited
-
     text = suited(text)
     if not as_json:
         print(f"totemctl: {printable_lines(text)}", file=sys.stderr)
         return
-    # Imported lazily because most commands succeed and never get here.
-    import json
-
     encoded = json.dumps({"error": text, "code": status})
     print(encoded, file=sys.stderr)
     if also_as_result:

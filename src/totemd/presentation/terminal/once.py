@@ -8,12 +8,18 @@ from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, redirect_stdout, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import json
+lazy from hashlib import file_digest
 
 from totemd.errors import TotemdError, printable
-
-if TYPE_CHECKING:
-    from totemd.admin.tasks import Task
+lazy from totemd.admin.errors import NOT_APPLIED, CommandError, NoQuorumError
+lazy from totemd.admin.files.source_bounds import LARGEST
+lazy from totemd.admin.tasks import POLL_S, Task
+lazy from totemd.client import blocking
+lazy from totemd.client.errors import CannotConnect
+lazy from totemd.presentation.render import jsonable
+lazy from totemd.presentation.terminal.command import progress
 
 FRESH_S: Final = 1.0
 """How long a command waits for the daemon to note an id that nobody can have used before."""
@@ -55,8 +61,6 @@ def _input_digest(arguments: Namespace) -> list[str]:
     """Return the digest of the file in the argument that `reads` names. A pipe cannot be read twice, so it has none."""
     path = vars(arguments).get(vars(arguments).get("reads", ""))
     if path and path != "-" and os.path.isfile(path):
-        from hashlib import file_digest
-
         # The command reports an unreadable file.
         with suppress(OSError), open(path, "rb") as file:
             size = os.fstat(file.fileno()).st_size
@@ -68,8 +72,6 @@ def _input_digest(arguments: Namespace) -> list[str]:
 def _bytes_max(arguments: Namespace) -> int:
     if not vars(arguments).get("reads_archive"):
         return INPUT_BYTES_MAX
-    from totemd.admin.files.source_bounds import LARGEST
-
     return LARGEST.packed_bytes
 
 
@@ -105,10 +107,6 @@ class Once(ExitStack):
         return status
 
     def _open(self, ident: str, **options: Any) -> Task:
-        # Imported here, so that commands that only read start quickly.
-        from totemd.admin.tasks import Task
-        from totemd.client import blocking
-
         socket = None if self._socket_is_store else self._arguments.socket
         return Task(self.enter_context(blocking.connect(socket, name="totemctl", **options)), ident)
 
@@ -119,10 +117,6 @@ class Once(ExitStack):
 
     def _repeat(self) -> int | None:
         """Claim the id and return None, or else wait for the first run and repeat its result."""
-        from totemd.admin.errors import CommandError
-        from totemd.admin.tasks import POLL_S
-        from totemd.presentation.terminal.command import progress
-
         task, shown = self._open(self._arguments.change_id), None
         while (earlier := task.begin(self._request)) and earlier.state == "running":
             if earlier.progress != shown:
@@ -143,9 +137,6 @@ class Once(ExitStack):
 
     def _finish(self, status: int, error: TotemdError | None) -> None:
         if self._task:
-            from totemd.admin.errors import NOT_APPLIED, NoQuorumError
-            from totemd.client.errors import CannotConnect
-
             is_void = isinstance(error, CannotConnect) or getattr(error, "code", "") in NOT_APPLIED
             # Some commands print their refusal themselves.
             is_void |= error is None and status == NoQuorumError.exit_status
@@ -178,9 +169,5 @@ class Once(ExitStack):
 
     def exiting(self, result: object, warnings: list[str]) -> None:
         if self._task:
-            import json
-
-            from totemd.presentation.render import jsonable
-
             facts = {"changed": True, **jsonable(result), "warnings": warnings}
             self._task.promise([0, f"{json.dumps(facts) if self._arguments.json else result}\n", ""])

@@ -18,6 +18,7 @@ from totemd.presentation.terminal.command import (
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_pending_change
 from totemd.presentation.terminal.operations import call, local_session, print_outcome
+lazy from totemd.cli.cluster.node.provisional import set_provisional
 
 
 def set_node(arguments: Namespace) -> int:
@@ -41,9 +42,6 @@ def set_node(arguments: Namespace) -> int:
             raise
         daemon_runs = isinstance(error, CommandError)
         if arguments.without_quorum:
-            # Imported here because it loads the daemon's modules.
-            from totemd.cli.cluster.node.provisional import set_provisional
-
             return set_provisional(arguments, daemon_runs=daemon_runs)
         raise (NoQuorumError if daemon_runs else CommandError)(
             f"{error}\nRun this command on a node that has quorum. If changed addresses have cost the cluster its "

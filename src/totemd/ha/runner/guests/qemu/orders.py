@@ -5,6 +5,8 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
+lazy from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+
 from totemd.client import TotemdClientError, blocking, requests
 from totemd.documents import decode, encode
 from totemd.errors import OperatorError
@@ -113,16 +115,11 @@ class KeyShare:
     """One end of an ephemeral X25519 exchange. Every member sees a question, but cannot derive the key from it."""
 
     def __init__(self) -> None:
-        # The runner and most commands do without OpenSSL.
-        from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-
         self._private_key = X25519PrivateKey.generate()
         self.public_key = self._private_key.public_key().public_bytes_raw().hex()
 
     def derive(self, other_public_key: str) -> bytes:
         """Return the stream's key. Raises OperatorError."""
-        from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PublicKey
-
         try:
             secret = self._private_key.exchange(X25519PublicKey.from_public_bytes(bytes.fromhex(other_public_key)))
         except ValueError:
