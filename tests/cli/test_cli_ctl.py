@@ -744,3 +744,17 @@ def test_usage_errors_are_json_objects_with_json_option(capsys):
 def test_json_option_of_a_wrapped_command_is_ignored(capsys):
     assert ctl.main(["cluster", "wait-quorum", "--no-such-option", "--", "show", "--json"]) == 64
     assert capsys.readouterr().err.startswith("usage: ")
+
+
+def test_a_short_command_loads_only_the_modules_that_it_uses(daemon: FakeDaemon) -> None:
+    program = "import sys; from totemd.cli import ctl; ctl.main({}); print(*sys.modules, file=sys.stderr)"
+    environment = {**os.environ, "TOTEMD_SOCKET": str(daemon.path)}
+
+    def run(argument: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-c", program.format(argument), "status", "--json"]
+        return subprocess.run(command, capture_output=True, text=True, env=environment, check=True)
+
+    # A caller that passes the arguments keeps its process's way of importing.
+    own_process, called = run(""), run("sys.argv[1:]")
+    assert json.loads(own_process.stdout).keys() == json.loads(called.stdout).keys()
+    assert len(own_process.stderr.split()) < 0.9 * len(called.stderr.split())

@@ -67,7 +67,7 @@ assert msgpack.Packer.__module__ == "msgpack.fallback"
 with blocking.connect(socket) as client:
     assert client.status().quorate
 with open_files(files_socket) as files, files.watch("/a") as watch, files.lock("web") as lock:
-    files.put("/a/b", b"1", parents=True)
+    files.put("/a/b", b"1")
     assert watch.next_event(30).path.startswith("/a") and lock.is_held()
     assert files.get("/a/b").data == b"1"
     with files.cache("/a") as cache:
