@@ -66,11 +66,12 @@ from totemd.client import blocking, open_files
 assert msgpack.Packer.__module__ == "msgpack.fallback"
 with blocking.connect(socket) as client:
     assert client.status().quorate
-with open_files(files_socket) as files, files.watch("/a") as watch, files.lock("web") as lock:
-    files.put("/a/b", b"1")
-    assert watch.next_event(30).path.startswith("/a") and lock.is_held()
-    assert files.get("/a/b").data == b"1"
-    with files.cache("/a") as cache:
+with open_files(files_socket) as files, files.watch("/") as watch, files.lock("web") as lock:
+    files.put("/a", b"1")
+    assert watch.next_change(30) is not None
+    assert [one.token for one in files.locks()] == [lock.token]
+    assert files.get("/a").data == b"1"
+    with files.cache("/") as cache:
         assert cache.next_snapshot(None, 30) is not None
 
 errors = {}
