@@ -4,6 +4,7 @@ Needs root on Debian to build the lab's kernel once, and no KVM. The guest has n
 own watchdog is never opened.
 """
 
+import os
 import shutil
 import subprocess
 import sys
@@ -12,10 +13,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bench_script import parser_for
+from totemd_lab.booted.image import INTERPRETER
 from totemd_lab.kernels.image import KERNEL_OPTIONS, QEMU, build_debian, pack_initramfs
 
 SOURCE = Path(__file__).resolve().parents[1] / "src"
-PYTHON = "/usr/bin/python3"
+PYTHON = str(INTERPRETER)
 TIMEOUT_S = 4
 BOOT_MAX_S = 240
 SLACK_S = 0.5
@@ -72,18 +74,20 @@ poweroff -f
 
 def python_files() -> set[Path]:
     """Return the interpreter, libraries and modules that the guest's imports need."""
-    modules = "*(getattr(each, key, '') for each in list(sys.modules.values()) for key in ('__file__', '__cached__'))"
+    modules = "*(getattr(one.__spec__, key, '') for one in list(sys.modules.values()) for key in ('origin', 'cached'))"
     words = [PYTHON, *subprocess.check_output([PYTHON, "-ISc", f"{IMPORTS}; print({modules})"], text=True).split()]
     words += subprocess.check_output(
         ["ldd", PYTHON, *(word for word in words if word.endswith(".so"))], text=True
     ).split()
+    # Python finds its standard library by this file, which it does not read.
+    words.append(os.__file__)
     return {Path(word) for word in words if word.startswith("/") and Path(word).is_file()}
 
 
 def build_initramfs(directory: Path) -> Path:
     root = directory / "root"
     for path in python_files():
-        target = root / path.relative_to("/")
+        target = root / os.path.normpath(path).removeprefix("/")
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(path, target)
     (root / "guest.py").write_text(GUEST)
@@ -92,7 +96,7 @@ def build_initramfs(directory: Path) -> Path:
 
 def time_to_reset(initramfs: Path, case: str) -> float | None:
     """Boot a guest, and return the seconds from its last feed to QEMU's exit, or None if it did not get that far."""
-    command = ["timeout", str(BOOT_MAX_S), *QEMU, "-m", "192", "-serial", "stdio", "-initrd", str(initramfs)]
+    command = ["timeout", str(BOOT_MAX_S), *QEMU, "-m", "512", "-serial", "stdio", "-initrd", str(initramfs)]
     command += ["-append", f"{KERNEL_OPTIONS} scenario={case}"]
     fed_at = None
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, errors="replace") as qemu:

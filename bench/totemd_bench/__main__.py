@@ -91,9 +91,9 @@ examples:
   make bench BENCH_ARGS=--quick
   ... --nodes 3 --work latency,rate-64 --rounds 5        a few cells, with more rounds
   ... --nodes 3 --work 512@2000,all:512@0                cells given as BYTES@MESSAGES_PER_SECOND (0: unlimited)
-  ... --engine pure=/usr/bin/python3 --engine compiled=/opt/t/bin/python --work rate
+  ... --engine pure=.venv/bin/python --engine compiled=/opt/t/bin/python --work rate
                                                          two builds of totemd and corosync in one run
-  ... --engine sealed+totemd=/usr/bin/python3 --python /usr/bin/python3
+  ... --engine sealed+totemd=.venv/bin/python --python .venv/bin/python
                                                          the cost of encryption
   ... --work detect --nodes 3,8 --failures 50            failure detection time (not run by default)
   ... --work fail-off --python .venv/bin/python --engine before=@47938df
