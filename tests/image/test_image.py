@@ -46,7 +46,7 @@ def log(host):
 
 
 def pids(host, program):
-    return host.attempt(f"pgrep -f '^[^ ]*python[^ ]* /opt/totemd/{program}'").stdout.split()
+    return host.attempt(f"pgrep -f '^[^ ]*python[^ ]* (-I )?/opt/totemd/{program}'").stdout.split()
 
 
 def wait(what, condition):
