@@ -6,6 +6,7 @@
 # A process imports modules and runs scripts long after its start. So a release stays while any process has it mapped.
 
 commands="totemd totemctl totemd-files totemd-services"
+processes=/proc
 
 # release_name VERSION: two builds of one version may differ.
 release_name() {
@@ -52,9 +53,9 @@ compile_client() {
 
 # is_in_use DIRECTORY: also succeeds if that is unknown.
 is_in_use() {
-    [ -r /proc/self/maps ] || return 0
+    [ -r "$processes/self/maps" ] || return 0
     mapped=$(readlink --canonicalize-missing -- "$1")/
-    for process in /proc/[0-9]*; do
+    for process in "$processes"/[0-9]*; do
         status=0
         grep -qsF -- "$mapped" "$process/maps" || status=$?
         [ "$status" = 1 ] || [ ! -d "$process" ] || return 0
@@ -62,13 +63,21 @@ is_in_use() {
     return 1
 }
 
-# delete_unused_releases HOME
+# may_use_0_6 HOME: a program with the client of 0.6.0 may have mapped none of its files, and imports more of them late.
+# So any other Python counts that was running when 0.6.0 was replaced.
+may_use_0_6() {
+    pythons=$(find "$processes"/[0-9]*/exe -maxdepth 0 -lname '*/python3*' ! -lname '*/releases/*' 2>/dev/null || true)
+    [ "$1/possible-users" -nt "$1/pyvenv.cfg" ] || echo "$pythons" >"$1/possible-users" || return 0
+    echo "$pythons" | grep . | grep -qxFf "$1/possible-users" || is_in_use "$1/lib"
+}
+
+# delete_unused_releases HOME: if that is a link, its target may also hold other software.
 delete_unused_releases() {
-    for release in "$1"/releases/*; do
+    for release in "$1"/releases/[0-9]*.*-20[0-9]???????????*; do
         [ "$release" -ef "$1/current" ] || is_in_use "$release" || rm -rf --one-file-system -- "$release" || true
     done
     # 0.6.0 is a virtual environment in HOME itself.
-    if [ -e "$1/pyvenv.cfg" ] && ! is_in_use "$1/lib"; then
-        (cd "$1" && rm -rf --one-file-system bin include lib lib64 share pyvenv.cfg) || true
+    if [ -e "$1/pyvenv.cfg" ] && [ ! -h "$1" ] && ! may_use_0_6 "$1"; then
+        (cd "$1" && rm -rf --one-file-system bin include lib lib64 share possible-users pyvenv.cfg) || true
     fi
 }

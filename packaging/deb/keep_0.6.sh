@@ -5,6 +5,8 @@
 
 diversions=${DPKG_ADMINDIR:-/var/lib/dpkg}/diversions
 diverter=totemd-0.6
+old=/usr/lib/totemd
+old_commands="/usr/sbin/totemd /usr/bin/totemctl /usr/sbin/totemd-files /usr/sbin/totemd-services"
 
 # dpkg reads the list again once it is another file.
 replace_diversions() {
@@ -14,25 +16,32 @@ replace_diversions() {
 }
 
 end_diversions() {
-    grep -qsx "$diverter" "$diversions" || return 0
+    if [ -d "$old/diverted" ]; then
+        # If 0.6.0 was installed again in the meantime, dpkg has put its files there.
+        cp --archive --link --remove-destination "$old/diverted/." "$old"
+        rm -r "$old/diverted"
+    fi
+    grep -qsxF "$diverter" "$diversions" || return 0
     # Each entry has three lines: the path, its substitute, and the package that diverts it.
     sed "N;N;/\n$diverter\$/d" "$diversions" >"$diversions.totemd"
     replace_diversions
 }
 
 keep_previous_release() {
-    old=/usr/lib/totemd
-    [ -e "$old/pyvenv.cfg" ] && is_in_use "$old/lib" || return 0
+    [ -e "$old/pyvenv.cfg" ] || return 0
     paths=$(dpkg-query --listfiles totemd | grep -E "^$old/(bin|lib|pyvenv.cfg)(/|\$)") || return 0
     end_diversions
-    {
-        [ ! -e "$diversions" ] || cat "$diversions"
-        echo "$paths" | sed "s/.*/&\n&.dpkg-kept\n$diverter/"
-    } >"$diversions.totemd"
-    replace_diversions
+    mkdir -p "$old/bin" "$old/diverted"
+    # An earlier upgrade has left this, if the host has gone back since.
+    rm -f "$old/possible-users"
     # The commands become links through `current`, and must work until postinst switches that.
-    for command in /usr/sbin/totemd /usr/bin/totemctl /usr/sbin/totemd-files /usr/sbin/totemd-services; do
-        [ ! -e "$command" ] || cp "$command" "$old/bin" || true
+    for command in $old_commands; do
+        [ -h "$command" ] || [ ! -e "$command" ] || cp "$command" "$old/bin"
     done
     switch_release "$old" .
+    touch "$diversions"
+    cat "$diversions" >"$diversions.totemd"
+    # dpkg does nothing at all while a path is diverted twice.
+    echo "$paths" | grep -vxFf "$diversions" | sed "s,^$old\(.*\),&\n$old/diverted\1\n$diverter," >>"$diversions.totemd"
+    replace_diversions
 }

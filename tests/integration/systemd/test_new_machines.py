@@ -6,7 +6,6 @@ with pcs, and then restores corosync.
 
 import re
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,8 +15,8 @@ import pytest
 from test_service_replaces_corosync import place_of_resource, running
 
 from totemd_lab.booted import ROOT, BootedCluster, BootedNode
-from totemd_lab.constraints import CONSTRAINTS, assert_locked
-from totemd_lab.requirements import refuse
+from totemd_lab.constraints import assert_locked
+from totemd_lab.offline import fetch_wheels, fetched
 from totemd_lab.waiting import wait_until
 
 pytestmark = [
@@ -76,23 +75,11 @@ The last step handles the file that Debian's package ships; see docs/corosync.md
 """
 
 
-def fetched(*argv: str | Path) -> None:
-    """Run a command that needs network access."""
-    done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, check=False, timeout=400)
-    if re.search("Failed to establish a new connection|Could not (resolve|connect)|Unable to locate", done.stderr):
-        refuse(f"needs pip's index and Debian's archive: {done.stderr[-300:]}")
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
 @pytest.fixture(scope="module")
 def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Download the wheels and packages for the hosts, which have no external network."""
     directory = tmp_path_factory.mktemp("brought")
-    fetched(sys.executable, "-m", "venv", directory / "python")
-    wheels = directory / "wheels"
-    pip = ("env", "TOTEMD_COMPILE=0", directory / "python/bin/pip", "wheel", "--quiet")
-    fetched(*pip, "--constraint", CONSTRAINTS, "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling", "shtab")
-    shutil.rmtree(directory / "python")
+    fetch_wheels(ROOT, sys.executable, directory / "wheels")
     for name in ("packages", "lists"):
         (directory / name / "partial").mkdir(parents=True)
     # This host's apt lists may be stale or missing, and the test hosts' lists must match the downloaded versions.
