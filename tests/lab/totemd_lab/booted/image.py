@@ -43,7 +43,7 @@ _SHUTDOWN = {
 INSTALLED = next(Path(PYTHON).parents[1].glob("lib/python*/site-packages"), site.getsitepackages()[0])
 """The site-packages of the lab's daemons. If totemd is not installed there, the source tree is used."""
 
-INTERPRETER = Path(sys._base_executable).resolve()
+INTERPRETER = Path(sys.base_prefix, "bin", f"python3.{sys.version_info.minor}").resolve()
 
 BOOT = """\
 set -e
