@@ -105,3 +105,18 @@ def test_a_shortage_is_logged_once_and_published(tmp_path):
 def test_a_damaged_or_old_record_shows_no_shortage(tmp_path, data):
     (tmp_path / "shortages").write_bytes(data)
     assert Shortages.published_in(tmp_path).present() == []
+
+
+def test_a_bug_is_described_without_free_descriptors():
+    program = """
+import resource
+from totemd.ha.runner.boundary import contained, describe_bug
+def faulty():
+    {}.wrong
+resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0))
+with contained(lambda error: print(describe_bug(error))):
+    faulty()
+"""
+    *_, frame, error = filter(None, output_of(program))
+    assert frame == '  File "<string>", line 5, in faulty'
+    assert error.startswith("AttributeError")

@@ -5,7 +5,6 @@ import os
 import signal
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -15,6 +14,7 @@ from totemd.files.mount.requests import Requests
 from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES, WRITE
 from totemd.host.shortage.failures import RETRY_S, SHORTAGES
 from totemd.host.shortage.tasks import start_thread
+from totemd.host.shortage.tracebacks import format_traceback
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -130,9 +130,9 @@ class Threads:
         except MemoryError as shortage:
             SHORTAGES.explain(shortage)
             answer, refusal = b"", errno.ENOMEM
-        except Exception:
+        except Exception as bug:
             # Without a reply, the calling process would wait forever.
-            self._log("error", f"internal error in totemd while handling a FUSE request: {traceback.format_exc()}")
+            self._log("error", f"internal error in totemd while handling a FUSE request: {format_traceback(bug)}")
             answer, refusal = b"", errno.EIO
         if answer is None:
             return

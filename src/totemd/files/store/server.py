@@ -3,7 +3,6 @@
 import os
 import resource
 import socket
-import traceback
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
@@ -38,6 +37,7 @@ from totemd.host.connection_holders import SPARE_CONNECTIONS, Holders
 from totemd.host.listener import Listener
 from totemd.host.shortage.sockets import accept
 from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.tracebacks import format_traceback
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
 from totemd.limits import FILES_BUFFER_BYTES
@@ -248,7 +248,7 @@ class Server:
             pass
         except* Exception as errors:
             # A bug triggered by one client must not affect the others.
-            text = "".join(traceback.format_exception(errors))
+            text = format_traceback(errors)
             self._store.log("error", f"internal error in totemd, closed a connection of user {caller.user}: {text}")
         finally:
             interface.ended()

@@ -2,7 +2,6 @@
 
 import os
 import time
-import traceback
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -63,6 +62,7 @@ from totemd.files.store.secrets.copies import Copies
 from totemd.files.store.tables.schema import FORMAT, FORMAT_SINCE
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
+from totemd.host.shortage.tracebacks import format_traceback
 from totemd.ids import HASH_ONLY_SUFFIX
 from totemd.ipc.native.reserved_groups import FILES, LOCKS, SURVEY
 from totemd.measures import ConnectionUsage, LockUser, SlowOperations
@@ -367,11 +367,9 @@ class FileStore:
         for follower in list(followers):
             try:
                 follower(changes)
-            except Exception:
+            except Exception as bug:
                 # All stores apply the same changes, so an exception here would crash them all at once.
-                text = (
-                    f"internal error in totemd, some watchers were not notified of a change: {traceback.format_exc()}"
-                )
+                text = f"internal error in totemd, some watchers were not notified of a change: {format_traceback(bug)}"
                 self.log("error", text)
 
     def _schedule(self) -> None:

@@ -1,11 +1,12 @@
 """The one way in which an exception about a service is kept from ending the runner (OWN-53)."""
 
-import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
 import trio
+
+from totemd.host.shortage.tracebacks import format_traceback
 
 RETRY_S: Final = 1.0
 """The longest pause before what has failed is tried again."""
@@ -33,7 +34,7 @@ async def keep_running(task: Callable[[], Awaitable[object]], report: Report) ->
 
 
 def describe_bug(error: Exception) -> str:
-    return f"internal error: {''.join(traceback.format_exception(error))}"
+    return f"internal error: {format_traceback(error)}"
 
 
 def _leaves(error: Exception) -> list[Exception]:
