@@ -3,7 +3,10 @@
 import re
 import tomllib
 from graphlib import TopologicalSorter
+from importlib import import_module
+from inspect import ismodule
 from pathlib import Path
+from pkgutil import iter_modules
 
 import grimp
 import pytest
@@ -45,3 +48,11 @@ def test_a_package_has_no_import_cycle(graph, package):
     imports = {module: graph.find_modules_directly_imported_by(module) & modules for module in modules}
     # Sorting raises CycleError, with the modules of the cycle.
     assert set(TopologicalSorter(imports).static_order()) == modules
+
+
+def test_no_name_in_a_package_hides_one_of_its_modules():
+    """With lazy imports, the name would stand for the module if that was imported first."""
+    for file in SOURCE.rglob("__init__.py"):
+        package = import_module(".".join(file.parent.relative_to(SOURCE.parent).parts))
+        for module in iter_modules(package.__path__):
+            assert ismodule(vars(package).get(module.name, package)), f"{package.__name__}.{module.name}"

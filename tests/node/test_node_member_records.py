@@ -6,7 +6,7 @@ import pytest
 
 from markers import slow
 from totemd import __version__, limits
-from totemd.config.load import NETMTU_MIN
+from totemd.config.loader import NETMTU_MIN
 from totemd.errors import Code, ServiceError
 from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind

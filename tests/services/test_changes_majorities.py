@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from totemd.config.load import load
+from totemd.config.loader import load
 from totemd.config.model import Configuration, QuorumSettings
 from totemd.services.changes.majorities import EXACT_VOTES_MAX, VotingRights, can_go_back, next_votes, overlap, problem
 from worlds.changes_cluster import ChangesCluster, cluster_text

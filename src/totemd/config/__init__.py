@@ -1,6 +1,6 @@
 """Parsing and validation of corosync.conf into the `Configuration` that the rest of totemd uses."""
 
-from totemd.config.load import load as load
+from totemd.config.loader import load as load
 from totemd.config.model import AccessSettings as AccessSettings
 from totemd.config.model import CmapEntry as CmapEntry
 from totemd.config.model import CmapType as CmapType

@@ -10,7 +10,7 @@ from simulator.host import Host
 from simulator.links import link_address
 from simulator.schedules.schedule import Schedule
 from simulator.witness.configuration import identity_lines, key_line, witness_lines
-from totemd.config.load import load
+from totemd.config.loader import load
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
 from totemd.knet.cipher import KEY_SIZE_MIN

@@ -3,7 +3,7 @@
 import pytest
 
 from simulator.config_files import address, configuration_text
-from totemd.config.load import load
+from totemd.config.loader import load
 from totemd.config.model import TimeoutSource
 from totemd.errors import ConfigError
 

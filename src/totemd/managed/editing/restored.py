@@ -6,7 +6,7 @@ from typing import Final
 from totemd.config import timing
 from totemd.config.directives import MULTICAST_KEYS, SCHEMA
 from totemd.config.document import Document
-from totemd.config.load import count_nodes
+from totemd.config.loader import count_nodes
 from totemd.config.schema import Status
 from totemd.config.sealing import DEFAULT_SUITE
 from totemd.errors import OperatorError
