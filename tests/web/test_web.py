@@ -296,6 +296,13 @@ def test_missing_libraries_are_named(monkeypatch, capsys):
     assert re.search(r"\(hypercorn\).* -m pip install '\.\[web\]'", capsys.readouterr().err)
 
 
+def test_the_first_connection_needs_no_import():
+    """A flood of connections may leave no descriptor for one."""
+    program = "import sys; from totemd.web import serve; serve._handler(None); print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+    assert "totemd.web.http.connection" in loaded.split()
+
+
 def test_listen_address_is_validated(tmp_path, capsys):
     command = ["web", "serve", "--run-dir", str(tmp_path), "--state-dir", str(tmp_path), "--listen"]
     assert ctl.main([*command, "hake"]) == 1

@@ -8,6 +8,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from importlib.util import find_spec
 from pathlib import Path
@@ -198,7 +199,9 @@ def _handler(application: Any) -> Callable[[Any], Awaitable[None]]:
     config.include_server_header = False
     config.loglevel = "WARNING"
     context = WorkerContext(None)
-    return lambda stream: Connection(application, config, context, {}, stream).run()
+    # This imports the class now: a flood of connections may leave no descriptor for that.
+    connection = partial(Connection, application, config, context)
+    return lambda stream: connection({}, stream).run()
 
 
 class Tokens:
