@@ -1,5 +1,6 @@
 """A compressed packet either decompresses to the original or is rejected."""
 
+from compression import zstd
 from contextlib import suppress
 
 import pytest
@@ -58,6 +59,18 @@ def test_oversized_or_truncated_data_is_dropped(model):
         for end in range(len(most)):
             with pytest.raises(BadPacket, match="damaged"):
                 expander.expand(most[:end], number)
+
+
+def test_a_zstd_frame_that_does_not_declare_its_size_is_bounded_too():
+    def expand(size):
+        compressor = zstd.ZstdCompressor()
+        frame = compressor.compress(bytes(size)) + compressor.flush()
+        assert zstd.get_frame_info(frame).decompressed_size is None
+        return Expander().expand(frame, MODELS.index("zstd"))
+
+    assert expand(PACKET_SIZE_MAX) == bytes(PACKET_SIZE_MAX)
+    with pytest.raises(BadPacket, match="too long"):
+        expand(PACKET_SIZE_MAX + 1)
 
 
 @given(st.binary(max_size=500))

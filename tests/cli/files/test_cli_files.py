@@ -7,6 +7,7 @@ import sqlite3
 import tarfile
 import time
 from argparse import Namespace
+from compression import zstd
 from contextlib import closing
 
 import pytest
@@ -237,10 +238,12 @@ def test_nothing_is_imported_unless_all_of_it_can_be(told, files, tmp_path, caps
     assert [entry.path for entry in files.list()] == ["/private"]
 
 
-@pytest.mark.parametrize("end", ["", ".gz", ".bz2", ".xz"])
+@pytest.mark.parametrize("end", ["", ".gz", ".bz2", ".xz", ".zst"])
 def test_a_damaged_archive_is_detected(tmp_path, end):
     archive = tmp_path / f"a.tar{end}"
-    with tarfile.open(archive, f"w:{end[1:]}") as made:
+    # The program zstd adds a checksum by default, unlike the library.
+    options = {"options": {zstd.CompressionParameter.checksum_flag: 1}} if end == ".zst" else {}
+    with tarfile.open(archive, f"w:{end[1:]}", **options) as made:
         for name in "abc":
             member = tarfile.TarInfo(name)
             member.size = 100_000

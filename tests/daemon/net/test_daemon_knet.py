@@ -28,6 +28,13 @@ def test_a_compression_without_its_package_is_refused_with_what_to_install(
         with_key(configuration)
 
 
+def test_a_compression_that_python_was_built_without_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "compression", None)
+    configuration = small_configuration("127.0.0.1", transport="knet", totem="knet_compression_model: zstd")
+    with pytest.raises(ConfigError, match=r'^corosync.conf:5: .*"zstd" compression .* a Python that has it'):
+        with_key(configuration)
+
+
 @pytest.mark.parametrize("model", ["none", "zlib", "lzma", "bzip2", "zstd"])
 def test_builtin_compression_needs_no_package(model: str) -> None:
     configuration = small_configuration("127.0.0.1", transport="knet", totem=f"knet_compression_model: {model}")

@@ -99,11 +99,14 @@ def _check_compression(configuration: Configuration, model: str) -> None:
     try:
         load(model)
     except ImportError:
-        package, key = PACKAGES[model], "totem.knet_compression_model"
-        text = (
-            f'"{model}" compression needs the Python package {package}; use zlib, or add LIBRARIES={package} to '
-            f"make deb, make install or make image (in a virtual environment: pip install {package})"
-        )
+        if package := PACKAGES.get(model):
+            text = (
+                f'"{model}" compression needs the Python package {package}; use zlib, or add LIBRARIES={package} to '
+                f"make deb, make install or make image (in a virtual environment: pip install {package})"
+            )
+        else:
+            text = f'"{model}" compression is missing in this build of Python; install totemd with a Python that has it'
+        key = "totem.knet_compression_model"
         line = dict(configuration.lines).get(key, 0)
         raise ConfigError(text, file=configuration.file, line=line, key=key) from None
 
