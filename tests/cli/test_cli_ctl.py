@@ -758,3 +758,16 @@ def test_a_short_command_loads_only_the_modules_that_it_uses(daemon: FakeDaemon)
     own_process, called = run(""), run("sys.argv[1:]")
     assert json.loads(own_process.stdout).keys() == json.loads(called.stdout).keys()
     assert len(own_process.stderr.split()) < 0.9 * len(called.stderr.split())
+
+
+def test_a_short_command_leaves_the_imports_of_other_code_alone() -> None:
+    # Generated code may have no module name.
+    program = """
+import sys
+from totemd.cli import ctl
+ctl.main()
+exec("import colorsys", {})
+import sched
+assert {"colorsys", "sched"} <= sys.modules.keys()
+"""
+    subprocess.run([sys.executable, "-c", program, "decode", "00"], check=True, timeout=60)

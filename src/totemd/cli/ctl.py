@@ -40,6 +40,7 @@ from totemd.presentation.terminal.command_line import (
 from totemd.presentation.terminal.once import Once
 from totemd.spellings import ALIASES
 lazy from totemd.alerts.parsers import add_alerts
+lazy from totemd.cli import entry
 lazy from totemd.cli.annotations import free_annotations
 lazy from totemd.cli.api_token_parsers import add_commands as add_token_actions
 lazy from totemd.cli.cluster.node.parsers import add_commands as add_node_actions
@@ -912,7 +913,7 @@ def _tune_imports(module: str) -> None:
         free_annotations()
     else:
         # A command uses a small part of what its modules import. Libraries may rely on the effects of their imports.
-        sys.set_lazy_imports_filter(lambda importer, *_: importer.startswith("totemd."))
+        sys.set_lazy_imports_filter(lambda importer, *_: (importer or "").startswith("totemd."))
         sys.set_lazy_imports("all")
 
 
@@ -972,4 +973,4 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(entry.totemctl())

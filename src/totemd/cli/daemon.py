@@ -40,6 +40,7 @@ from totemd.presentation.terminal.command_line import (
 )
 lazy from totemd.admin.node_files import describes_no_cluster
 lazy from totemd.admin.service_units import advised_unit
+lazy from totemd.cli import entry
 lazy from totemd.cli.container_start import prepare
 lazy from totemd.cli.running import run
 lazy from totemd.config.model import LoggingSettings
@@ -451,4 +452,4 @@ def _managed(
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(entry.totemd())

@@ -1,5 +1,6 @@
 """Entry points of `totemctl`, `totemd`, `totemd-files` and `totemd-services`.
 
+`python -m` with a command's module comes here too, so that it runs like the installed command.
 Ctrl-C stops them without a traceback at any moment, even while modules are still being imported.
 """
 

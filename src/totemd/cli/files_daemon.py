@@ -12,6 +12,7 @@ from totemd.cli.files.paths import MOUNTPOINT
 from totemd.errors import MachineError, OperatorError
 from totemd.host import container
 from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
+lazy from totemd.cli import entry
 lazy from totemd.cli.files.serve import serve as run_store
 lazy from totemd.client.files import DEFAULT_SOCKET, SOCKET_VARIABLE
 lazy from totemd.files.mount import mountpoint
@@ -204,4 +205,4 @@ def _guard(arguments: argparse.Namespace) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(entry.totemd_files())

@@ -39,6 +39,13 @@ PROGRAMS: Final = {
 }
 """The supported programs, each with the modules below `totemd` that it imports lazily in some release."""
 
+ENTRY_POINTS: Final = {
+    "totemd.cli.daemon": "totemd",
+    "totemd.cli.ctl": "totemctl",
+    "totemd.cli.files_daemon": "totemd_files",
+}
+"""The functions in `totemd.cli.entry` that the installed commands call."""
+
 SETTINGS: Final = ("PYTHON", "LANG", "LC_", "LD_PRELOAD")
 """Prefixes of the environment variables that are read only at startup."""
 
@@ -213,7 +220,7 @@ def run_forked(
 def main() -> int:
     """Run the fork server. In a forked copy, run the program and return its exit status."""
     channel, name = socket.socket(fileno=int(sys.argv[1])), sys.argv[2]
-    program = import_module(name)
+    import_module(name)
     for further in PROGRAMS[name].split():
         # A released totemd may lack the module.
         with suppress(ModuleNotFoundError):
@@ -223,7 +230,7 @@ def main() -> int:
     if request is None:
         return 0
     _become(request)
-    status: int = program.main()
+    status: int = getattr(import_module("totemd.cli.entry"), ENTRY_POINTS[name])()
     return status
 
 
