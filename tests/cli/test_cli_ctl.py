@@ -771,3 +771,14 @@ import sched
 assert {"colorsys", "sched"} <= sys.modules.keys()
 """
     subprocess.run([sys.executable, "-c", program, "decode", "00"], check=True, timeout=60)
+
+
+@pytest.mark.parametrize("words", ["alerts follow", "lock web -- true", "web serve", "witness serve"])
+def test_a_command_that_runs_unattended_loads_its_code_at_once(words: str) -> None:
+    program = """
+import sys
+from totemd.cli import ctl
+ctl.Once.run = lambda *_: print(sys.get_lazy_imports()) or 0
+ctl.main()
+"""
+    assert subprocess.check_output([sys.executable, "-c", program, *words.split()], timeout=60) == b"normal\n"
