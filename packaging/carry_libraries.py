@@ -9,6 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -79,9 +80,11 @@ def forget_directories(files: Iterable[Path], directories: Iterable[Path]) -> No
         return
     # One directory may lie inside another.
     foreign.sort(reverse=True)
-    pattern = re.compile(rb"(?:%s)(?![\w.-])" % b"|".join(foreign))
+    # Only a whole path counts: /root is not meant in /proc/self/root, but it is in -L/root.
+    pattern = re.compile(rb"(?<![a-z]{2})(?:%s)(?![\w.-])" % b"|".join(foreign))
+    filler = b"/usr".ljust(len(max(foreign, key=len)), b"/")
     for file in files:
-        content, count = pattern.subn(lambda found: b"/usr".ljust(len(found[0]), b"/"), file.read_bytes())
+        content, count = pattern.subn(lambda found: filler[: len(found[0])], file.read_bytes())
         if count:
             file.write_bytes(content)
 
@@ -103,7 +106,10 @@ def carry_libraries(tree: Path) -> None:
     libraries = list(tree.glob("lib/*.so*"))
     binaries = [*libraries, *modules]
     strip(binaries, tree)
-    prefixes = {Path(sys.base_prefix), *(library.parents[1] for library in originals)} - {Path("/"), Path("/lib")}
+    # Python was built for this directory. It may have been moved since, or be reached through a link.
+    configured = Path(sysconfig.get_config_var("BINDIR")).parent
+    prefixes = {Path(sys.base_prefix), configured, *(library.parents[1] for library in originals)}
+    prefixes -= {Path("/"), Path("/lib")}
     forget_directories([*binaries, *tree.glob("lib/python3*/_sysconfig*")], prefixes)
     for binary in binaries:
         if lacks_libraries(binary, tree):

@@ -4,9 +4,12 @@ Python finds its standard library relative to its executable, so the copy works 
 carry_libraries.py adds the shared libraries.
 """
 
+import os
 import shutil
+import site
 import sys
 import sysconfig
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -27,31 +30,34 @@ UNUSED: Final = (
 """Patterns for the top level of the standard library, and for its extension modules."""
 
 
-def copy_modules(source: Path, target: Path) -> None:
-    """Copy a directory of modules without the unused ones."""
-    patterns = [pattern for line in UNUSED for pattern in line.split()]
-
-    def ignored(directory: str, names: list[str]) -> set[str]:
-        unused = patterns if Path(directory) == source else []
-        return shutil.ignore_patterns("__pycache__", "lib-dynload", *unused)(directory, names)
-
-    shutil.copytree(source, target, ignore=ignored, ignore_dangling_symlinks=True)
+def copy_modules(source: Path, target: Path, unused: Sequence[str] = ()) -> None:
+    """Copy only names and contents. The original's modes, ACLs and SELinux labels may be those of a home directory."""
+    target.mkdir(parents=True)
+    for path in source.glob("*"):
+        if any(map(path.match, ("__pycache__", "lib-dynload", *unused))):
+            continue
+        if path.is_dir():
+            copy_modules(path, target / path.name)
+        elif path.is_file():
+            shutil.copyfile(path, target / path.name)
 
 
 def carry_python(tree: Path) -> None:
-    """Make `tree` an installation of this Python, with an empty site-packages."""
+    """Make `tree` an installation of this Python, whose only site directory is its own empty site-packages."""
     original = Path(sysconfig.get_path("stdlib"))
     copy = tree / "lib" / original.name
+    unused = " ".join(UNUSED).split()
     tree.mkdir(parents=True)
-    copy_modules(original, copy)
-    extensions = original / "lib-dynload"
-    copy_modules(extensions, copy / extensions.name)
+    copy_modules(original, copy, unused)
+    copy_modules(original / "lib-dynload", copy / "lib-dynload", unused)
     (copy / "site-packages").mkdir()
+    # A distribution's build may know only this name.
+    if any(directory.endswith("dist-packages") for directory in site.getsitepackages()):
+        (copy / "dist-packages").symlink_to("site-packages")
     if sys.platlibdir != "lib":
         (tree / sys.platlibdir).symlink_to("lib")
-    # The original may be private to its owner, or writable by a group.
-    for path in tree.rglob("*"):
-        path.chmod(0o755 if path.is_dir() else 0o644)
+    # Otherwise the packages in a user's ~/.local would come first.
+    (tree / "pyvenv.cfg").write_text("include-system-site-packages = false\n")
     executable = tree / "bin/python3"
     executable.parent.mkdir()
     shutil.copyfile(sys.executable, executable)
@@ -59,4 +65,5 @@ def carry_python(tree: Path) -> None:
 
 
 if __name__ == "__main__":
+    os.umask(0o022)
     carry_python(Path(sys.argv[1]))

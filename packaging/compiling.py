@@ -114,7 +114,7 @@ def check_compiler() -> None:
         except OSError:
             raise CannotCompile(f"there is no C compiler ({command[0]})") from None
     if "Python.h" in done.stderr:
-        raise CannotCompile("there are no headers of Python (python3-dev)")
+        raise CannotCompile("there are no headers of Python (Python.h)")
     if done.returncode:
         raise CannotCompile(f"the C compiler ({command[0]}) fails")
 

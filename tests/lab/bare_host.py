@@ -24,7 +24,7 @@ STANDARD: Final = """
 """Programs that every host has."""
 
 TEST_TOOLS: Final = """
-    as cc clang gcc ld git make openssl patch python3 perl fish zsh
+    as cc clang gcc ld ldd git make openssl patch python3 perl fish zsh
     man col eqn groff grotty nroff preconv tbl troff
 """
 """Programs that the tests run themselves, and that totemd never looks for."""

@@ -1,5 +1,6 @@
 """A release needs nothing of the host that has built it, and has all of Python that it uses."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -30,6 +31,14 @@ import bz2, ctypes, curses, hashlib, lzma, sqlite3, ssl, sys, zlib
 ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 print(sys.prefix, ssl.get_default_verify_paths().openssl_cafile, open("/proc/self/maps").read(), sep="\\n")
 """
+# Debian's has the libraries of the system, as pyenv's does.
+PYTHONS = pytest.mark.parametrize("python", [sys._base_executable, "/usr/bin/python3"], ids=["the tests'", "Debian's"])
+
+
+def files_that_name(tree, *directories):
+    foreign = [str(directory) for directory in directories if not Path(directory).is_relative_to("/usr")]
+    search = ["grep", "-rlF", "\n".join(foreign), tree]
+    return subprocess.run(search, capture_output=True, text=True, check=False).stdout
 
 
 def carry(python, tree):
@@ -45,8 +54,7 @@ def test_the_standard_library_has_all_that_totemd_and_its_libraries_import(packa
     assert not [name for name in ("tkinter", "test", "ensurepip", "pip") if list(release.glob(f"lib/*/**/{name}"))]
 
 
-# Debian's has the libraries of the system, as pyenv's does.
-@pytest.mark.parametrize("python", [sys._base_executable, "/usr/bin/python3"], ids=["the tests'", "Debian's"])
+@PYTHONS
 def test_a_carried_python_loads_only_the_c_library_from_outside(python, tmp_path):
     carry(Path(python).resolve(), tmp_path / "built")
     tree = (tmp_path / "built").rename(tmp_path / "moved")
@@ -78,6 +86,44 @@ def test_no_binary_names_a_home_directory(tmp_path):
 
     ask = "import ctypes, sys; ask = ctypes.CDLL(sys.argv[1]).ask; ask.restype = ctypes.c_char_p; print(ask().decode())"
     assert Path(ran(tree / "bin/python3", "-IBc", ask, module).strip()) == Path("/usr/ssl/own.cnf")
-    directories = [directory for directory in (str(home), sys.base_prefix) if not directory.startswith("/usr")]
-    search = ["grep", "-rlF", "\n".join(directories), tree]
-    assert subprocess.run(search, capture_output=True, text=True, check=False).stdout == ""
+    assert files_that_name(tree, home, sys.base_prefix) == ""
+
+
+@PYTHONS
+def test_a_carried_python_imports_its_own_packages_and_not_the_users(python, tmp_path):
+    tree = tmp_path / "tree"
+    carry(Path(python).resolve(), tree)
+    (packages,) = tree.glob("lib/*/site-packages")
+    users = tmp_path / "user" / packages.relative_to(tree)
+    users.mkdir(parents=True)
+    (packages / "library.py").write_text("print('own')")
+    (users / "library.py").write_text("print('foreign')")
+    said = ran("env", f"PYTHONUSERBASE={tmp_path}/user", tree / "bin/python3", "-BPc", "import library")
+    assert said.split() == ["own"]
+
+
+def test_a_python_that_was_moved_into_a_private_home_leaves_no_trace(tmp_path):
+    home = tmp_path / "my home/python"
+    ran(Path(sys._base_executable).resolve(), "-I", ROOT / "packaging/carry_python.py", home)
+    for library in Path(sys.base_prefix).glob("lib/*.so*"):
+        (home / "lib" / library.name).symlink_to(library)
+    (module,) = home.glob("lib/*/os.py")
+    # SELinux keeps its label in such an attribute.
+    os.setxattr(module, "user.label", b"home")
+    ran("chmod", "-R", "go=", home)
+
+    tree = tmp_path / "tree"
+    carry(home / "bin/python3", tree)
+    assert "user.label" not in os.listxattr(tree / module.relative_to(home))
+    assert ran("find", tree, "!", "-perm", "-o=r") == ""
+    assert files_that_name(tree, home, sys.base_prefix) == ""
+
+
+def test_a_python_without_a_needed_module_is_refused_before_the_build(tmp_path):
+    python = tmp_path / "python"
+    python.write_text('#!/bin/sh\ncase $2 in *_base_executable*) echo "$0" ;; *sqlite3 | *lzma) exit 1 ;; esac\n')
+    python.chmod(0o755)
+    command = ["env", f"PYTHON={python}", ROOT / "packaging/bundle", tmp_path / "tree"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "without these modules: lzma sqlite3\n" in done.stderr
