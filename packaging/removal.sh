@@ -449,6 +449,18 @@ delete_directories() (
     done
 )
 
+# delete_installation HOME: only what `make install` has put there. PREFIX may be the source tree, or /var/lib.
+delete_installation() {
+    # 0.6.0 is a virtual environment in HOME itself.
+    if [ -e "$1/pyvenv.cfg" ]; then
+        rm -f "$1/lib64" "$1/.gitignore" "$1/possible-users" "$1/pyvenv.cfg" || true
+        delete_directories "$1/bin" "$1/include" "$1/lib" "$1/share"
+    fi
+    rm -f "$1/current" "$1/current.new" || true
+    delete_directories "$1/releases" "$1/system-python"
+    rmdir "$1" 2>/dev/null || true
+}
+
 release_firewall() {
     for unit in $firewall_units; do
         ! runs "$unit" || systemctl stop "$unit"

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import venv
 from functools import reduce
 from pathlib import Path
 
@@ -205,8 +206,12 @@ def counting(*nodeids):
     return {replicas.FILE: json.dumps({"cluster_id": "1", "counted": nodeids})}
 
 
+def identity(nodeid):
+    return Identity(nodeid.to_bytes(16), bytes(32)).to_bytes().decode()
+
+
 MEMBER = {
-    IDENTITY_FILE: Identity((1).to_bytes(16), bytes(32)).to_bytes().decode(),
+    IDENTITY_FILE: identity(1),
     "ringid_1": "",
     "files.sqlite": "",
     "corosync.conf": configuration([]),
@@ -229,14 +234,17 @@ SEPARATED = {"separated-20270101-000000": "", "files.sqlite": ""}
         pytest.param(LEFT | counting(), "node", id="the store knew no replicas"),
         pytest.param(LEFT | {replicas.FILE: None}, "node", id="the store has not reported"),
         pytest.param(LEFT | {"corosync.conf": configuration([12])}, "node", id="another node leaves"),
+        pytest.param(LEFT | {IDENTITY_FILE: identity(12)} | counting(1), "node", id="an earlier node leaves"),
         pytest.param(LEFT | {"corosync.conf": None}, "node", id="corosync was purged"),
         pytest.param(LEFT | {IDENTITY_FILE: "\0\0"}, "node", id="damaged identity"),
+        pytest.param({IDENTITY_FILE: identity(1)}, "node", id="joined, and never started"),
         pytest.param({"ringid_1": ""}, "node", id="configured by hand"),
         pytest.param({"files.sqlite": ""}, "node", id="the state is elsewhere"),
         pytest.param({node.SCRIPT.name: ""}, "node", id="only the firewall"),
         pytest.param(SEPARATED, "", id="separated"),
         pytest.param(SEPARATED | {"corosync.conf": ""}, "node", id="half separated"),
         pytest.param(SEPARATED | MEMBER | {"corosync.conf": None}, "node", id="joined again"),
+        pytest.param(SEPARATED | {"ringid_1": ""}, "node", id="started again with a configuration elsewhere"),
         pytest.param({"certificate.pem": ""}, "", id="former witness"),
         pytest.param(LEFT | {f"01{storage.SUFFIX}": ""}, "witness", id="witness"),
     ],
@@ -255,6 +263,35 @@ def test_a_purge_of_a_node_succeeds_and_names_only_a_complete_script(call, tmp_p
     assert (f"  sh {tmp_path}/purge\n" in said) == (tmp_path / "purge").exists() == (not fault)
     call("take_stopped_units")
     assert not (tmp_path / "purge").exists()
+
+
+@pytest.mark.parametrize("role", ["node", "witness", ""])
+def test_a_purge_deletes_only_a_host_without_a_role(call, role):
+    said = call(f"cluster_role() {{ echo {role}; }}\ndelete_node() {{ echo DELETED; }}\npurge_node '{LIBRARY}' .")
+    assert ("DELETED" in said) == (not role)
+
+
+def test_a_deferred_purge_spares_a_package_that_is_installed_again(call):
+    said = call("has_package() { true; }\ndelete_node() { echo DELETED; }\nbooted() { false; }\n! finish_purge . 2>&1")
+    assert "installed again" in said
+    assert "DELETED" not in said
+
+
+@pytest.mark.parametrize("foreign", [[], ["identity"], ["bin"]])
+def test_an_uninstallation_deletes_only_what_was_installed(call, tmp_path, foreign):
+    home = tmp_path / "totemd"
+    for name in ("releases/1/bin", "system-python", *foreign):
+        (home / name).mkdir(parents=True)
+    (home / "current").symlink_to("releases/1")
+    assert call("delete_installation totemd") == ""
+    assert [path.name for path in home.glob("*")] == foreign
+    assert home.exists() == bool(foreign)
+
+
+def test_an_uninstallation_deletes_the_virtual_environment_of_the_previous_release(call, tmp_path):
+    venv.create(tmp_path / "totemd", symlinks=True)
+    assert call("delete_installation totemd") == ""
+    assert not (tmp_path / "totemd").exists()
 
 
 def test_a_removal_keeps_the_firewall_whose_disk_is_not_mounted(call, tmp_path):
