@@ -54,7 +54,7 @@ help:
 	@echo "             BEFORE=PYTHON or BEFORE=@COMMIT also compares latency, throughput and costs with an earlier build"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
 	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/installation.md)"
-	@echo "make uninstall  undo that; make purge also deletes the state, the guards and the firewall (root; docs/upgrade.md)"
+	@echo "make uninstall  undo that; make purge also deletes the state of a host that has left its cluster (root; docs/upgrade.md)"
 	@echo "             install, deb and image compile the hot modules if possible (about 5 minutes on two CPUs); COMPILE=0 skips that"
 	@echo "make deb     build the Debian packages, into build (docs/installation.md)"
 	@echo "make image   build a container image with docker, podman or buildah; BASE= selects another Debian image (docs/container-image.md)"

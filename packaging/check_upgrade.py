@@ -5,8 +5,8 @@ Usage: check_upgrade.py NEW PREVIOUS [INSTALLED]
 NEW is the version to install, PREVIOUS the release before it, and INSTALLED the version that it replaces.
 `make install` and the packages' preinst run this before they change anything.
 
-It asks the running programs itself, and needs only Debian's python3-minimal. The installed totemctl does not work
-while the system's Python is upgraded, and is gone when the package replaces `make install`.
+It asks the running programs itself, and needs only Debian's python3-minimal. The installed totemctl may be damaged,
+and is gone when the package replaces `make install`.
 """
 
 from __future__ import annotations
