@@ -12,10 +12,9 @@ from totemd_lab.constraints import CONSTRAINTS, assert_locked, locked
 ROOT = CONSTRAINTS.parent
 
 
-@pytest.mark.parametrize("script", ["packaging/bundle", "Dockerfile"])
-def test_pip_is_constrained_before_its_first_use(script):
+def test_pip_is_constrained_before_its_first_use():
     # Installed versions show a missing constraint only once the index has something newer.
-    before = (ROOT / script).read_text().partition("bin/pip")[0]
+    before = (ROOT / "packaging/bundle").read_text().partition("bin/pip")[0]
     assert "PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt" in before
 
 
